@@ -1,5 +1,6 @@
-import { expect } from 'vitest';
+import { afterAll, expect } from 'vitest';
 import { ROOT } from './support/paths.js';
+import { removeTempFolders } from './support/temp-folder.js';
 
 // Tests name files relative to the repository, and an editor may start vitest in another folder.
 process.chdir(ROOT);
@@ -9,3 +10,5 @@ expect.addEqualityTesters([
   (a: unknown, b: unknown): boolean | undefined =>
     a instanceof Uint8Array && b instanceof Uint8Array ? Buffer.compare(a, b) === 0 : undefined,
 ]);
+
+afterAll(removeTempFolders);

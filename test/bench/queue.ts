@@ -15,7 +15,9 @@ import { join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { connect } from '../../src/index.js';
-import { eventually, freePorts, ProcessCluster } from '../support/processes.js';
+import { eventually } from '../support/eventually.js';
+import { freePorts } from '../support/ports.js';
+import { ProcessCluster } from '../support/process-cluster.js';
 
 interface Contender {
   add(): Promise<unknown>;

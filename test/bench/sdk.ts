@@ -4,7 +4,7 @@ import { resolve } from 'node:path';
 import { fileURLToPath, pathToFileURL } from 'node:url';
 import type * as Quorate from '../../src/index.js';
 import { startFakeNode } from '../support/fake-node.js';
-import { freePorts } from '../support/processes.js';
+import { freePorts } from '../support/ports.js';
 import { percentile } from './percentiles.js';
 
 // The CPU time that the SDK takes for a call, beside that of another built checkout: `npm run bench

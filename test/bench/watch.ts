@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { connect, type Change, type WatchOptions } from '../../src/index.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { eventually } from '../support/processes.js';
+import { eventually } from '../support/eventually.js';
 import { percentile, percentiles } from './percentiles.js';
 import { Processes } from './speed/processes.js';
 import { profileBoth } from './speed/profiles.js';

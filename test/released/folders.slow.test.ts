@@ -1,21 +1,18 @@
 import { execFileSync } from 'node:child_process';
-import { mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Level } from 'level';
 import { connect } from 'quorate';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { loadConfig } from '../../cli/serve/config.js';
-import { runNode, type RunningNode } from '../../src/node/run-node.js';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
-import { builtUrl, ROOT } from '../support/paths.js';
-import { eventually, freePorts } from '../support/processes.js';
+import { eventually } from '../support/eventually.js';
+import { InProcessCluster } from '../support/in-process-cluster.js';
+import { ROOT } from '../support/paths.js';
+import { untilReady } from '../support/readiness.js';
 import { answerFactsOf } from './answer-facts.js';
 import { contentsOf, keyOfLine, readOneByOne } from './contents.js';
 import { pathOfReleased, readReleased, RELEASED, RELEASES } from './releases.js';
 import { ReleasedWire } from './wire-form.js';
 
-const IDS = ['n1', 'n2', 'n3'];
 /** The key of an abandoned round, which may or may not have taken effect. */
 const UNKNOWN_KEY = Buffer.from('given-up').toString('hex');
 
@@ -27,42 +24,39 @@ interface ReleasedSdkProgram {
 describe.each(RELEASES)('the data folders that three nodes of %s left', (release) => {
   const { folderFormat, recordFlags } = RELEASED[release];
   const expected = readReleased(release, 'contents.txt').trimEnd().split('\n');
-  let folder: string;
-  let nodes: RunningNode[];
+  let cluster: InProcessCluster;
   let endpoints: string;
 
   async function startAll(): Promise<void> {
-    const members = endpoints.split(',').map((endpoint, i) => `${IDS[i]}=${endpoint}/z${i + 1}`);
-    nodes = await Promise.all(
-      IDS.map((node) => {
-        const flags = { node, members, data: join(folder, node) };
-        return runNode(loadConfig({ flags, environment: {}, file: undefined, isTerminal: false }));
-      }),
-    );
+    await Promise.all(cluster.nodes.map((node) => node.start({ cluster: 'quorate' })));
+  }
+
+  async function stopAll(): Promise<void> {
+    await Promise.all(cluster.nodes.map((node) => node.stop()));
   }
 
   async function untilWhole(): Promise<void> {
-    await eventually('all nodes serve and hear each other', async () => {
-      const statuses = await Promise.all(nodes.map((node) => node.status()));
-      expect(statuses.map(({ state }) => state)).not.toContain('refilling');
-      return statuses.every(
-        ({ state, peers }) =>
-          state === 'serving' && peers.every((peer) => peer.state === 'connected'),
-      );
-    });
+    const states: string[] = [];
+    const recorded = cluster.nodes.map((node) => ({
+      id: node.id,
+      async status() {
+        const report = await node.status();
+        states.push(report.state);
+        return report;
+      },
+    }));
+    await untilReady(recorded);
+    expect(states).not.toContain('refilling');
   }
 
   beforeAll(async () => {
-    folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
-    execFileSync('tar', ['-C', folder, '-xzf', pathOfReleased(release, 'folders.tar.gz')]);
-    endpoints = (await freePorts(IDS.length)).map((port) => `127.0.0.1:${port}`).join(',');
+    cluster = await InProcessCluster.create(3);
+    execFileSync('tar', ['-C', cluster.folder, '-xzf', pathOfReleased(release, 'folders.tar.gz')]);
+    endpoints = cluster.endpoints.join();
     await startAll();
   });
 
-  afterAll(async () => {
-    await Promise.all(nodes.map((node) => node.stop()));
-    rmSync(folder, { recursive: true, force: true });
-  });
+  afterAll(() => cluster[Symbol.asyncDispose]());
 
   test('are whole: no node has to be rebuilt', async () => {
     await untilWhole();
@@ -87,7 +81,7 @@ describe.each(RELEASES)('the data folders that three nodes of %s left', (release
   });
 
   test('take new writes', async () => {
-    await using kv = await connect(endpoints);
+    await using kv = await connect({ endpoints, timeoutMs: 60_000 });
     expect(await kv.counter('linearizable/count').add()).toBe(11);
     const entry = await kv.getEntry('linearizable/3', { consistency: 'LINEARIZABLE' });
     expect(entry?.value).toBe('3');
@@ -107,8 +101,7 @@ describe.each(RELEASES)('the data folders that three nodes of %s left', (release
   });
 
   test("serve that release's SDK program, run with today's SDK", async () => {
-    const program = builtUrl(`test/released/${release}/sdk.js`);
-    const { useReleasedSdk } = (await import(program)) as ReleasedSdkProgram;
+    const { useReleasedSdk } = (await import(`./${release}/sdk.ts`)) as ReleasedSdkProgram;
     await useReleasedSdk(endpoints);
   });
 
@@ -120,9 +113,9 @@ describe.each(RELEASES)('the data folders that three nodes of %s left', (release
   });
 
   test('can be opened by that release again', async () => {
-    await Promise.all(nodes.map((node) => node.stop()));
-    for (const id of IDS) {
-      const store = new Level<Uint8Array, Uint8Array>(join(folder, id), {
+    await stopAll();
+    for (const { id } of cluster.nodes) {
+      const store = new Level<Uint8Array, Uint8Array>(join(cluster.folder, id), {
         keyEncoding: 'view',
         valueEncoding: 'view',
       });
@@ -146,10 +139,11 @@ describe.each(RELEASES)('the data folders that three nodes of %s left', (release
     const client = openUnaryClient(endpoints.split(',')[0] ?? '', { timeoutMs: 30_000 });
     expect((await client.finalize([])).includes('finalize')).toBe(release === '0.1.0');
     client.close();
-    await Promise.all(nodes.map((node) => node.stop()));
+    await stopAll();
     await startAll();
     await untilWhole();
-    for (const node of nodes) expect((await node.status()).upgrade?.final).toContain('finalize');
+    for (const node of cluster.nodes)
+      expect((await node.status()).upgrade?.final).toContain('finalize');
     expect(before.length).toBeGreaterThan(10);
     expect(await readOneByOne(endpoints, lasting.map(keyOfLine), 'ALL')).toEqual(before);
   });

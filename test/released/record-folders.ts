@@ -1,14 +1,15 @@
 import { execFileSync } from 'node:child_process';
-import { cpSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { cpSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { pathToFileURL } from 'node:url';
 import { Level } from 'level';
 import type * as Sdk from 'quorate';
 import { NO_FAULT_SETTINGS } from '../../src/wire/messages/reports.js';
-import { eventually } from '../support/processes.js';
+import { eventually } from '../support/eventually.js';
+import type { ProcessCluster } from '../support/process-cluster.js';
+import { askAs } from '../support/unary-calls.js';
 import { contentsOf } from './contents.js';
-import { ReleasedCluster } from './released-cluster.js';
+import { createReleasedCluster } from './released-cluster.js';
+import { loadModule } from './releases.js';
 
 const YEARS_MS = 3_650 * 86_400_000;
 /** A horizon stays two minutes behind the clock, and is looked for once a minute. */
@@ -21,23 +22,16 @@ const FAMILIES = { meta: 1, records: 2, promises: 3, hints: 4, segments: 5, fenc
  * folders as `folders.tar.gz`, and what reads find in them as `contents.txt`.
  */
 export async function recordFolders(checkout: string, target: string): Promise<void> {
-  const folder = mkdtempSync(join(tmpdir(), 'quorate-record-'));
-  try {
-    const sdk = (await import(
-      pathToFileURL(join(checkout, 'dist', 'src', 'index.js')).href
-    )) as typeof Sdk;
-    {
-      await using cluster = await ReleasedCluster.start(checkout, folder, 3);
-      await fill(sdk, cluster);
-      await liveOn(sdk, cluster, folder);
-      const contents = await endInTrouble(sdk, cluster);
-      writeFileSync(join(target, 'contents.txt'), `${contents.join('\n')}\n`);
-    }
-    await requireAllFamilies(['n1', 'n2', 'n3'].map((id) => join(folder, id)));
-    archiveFolders(folder, ['n1', 'n2', 'n3'], join(target, 'folders.tar.gz'));
-  } finally {
-    rmSync(folder, { recursive: true, force: true });
-  }
+  const sdk = await loadModule<typeof Sdk>(checkout, 'src/index.js');
+  await using cluster = await createReleasedCluster(checkout, 3);
+  await cluster.launch();
+  await fill(sdk, cluster);
+  await liveOn(sdk, cluster);
+  const contents = await endInTrouble(sdk, cluster);
+  writeFileSync(join(target, 'contents.txt'), `${contents.join('\n')}\n`);
+  const ids = cluster.nodes.map(({ id }) => id);
+  await requireAllFamilies(ids.map((id) => join(cluster.folder, id)));
+  archiveFolders(cluster.folder, ids, join(target, 'folders.tar.gz'));
 }
 
 export function archiveFolders(parent: string, ids: readonly string[], archive: string): void {
@@ -50,8 +44,8 @@ function numbered(prefix: string, count: number): [string, string][] {
   return Array.from({ length: count }, (_, i) => [`${prefix}/${i}`, `${prefix} ${i}`]);
 }
 
-async function fill(sdk: typeof Sdk, cluster: ReleasedCluster): Promise<void> {
-  await using kv = await sdk.connect(cluster.endpoints);
+async function fill(sdk: typeof Sdk, cluster: ProcessCluster): Promise<void> {
+  await using kv = await sdk.connect(cluster.endpoints.join());
   await kv.putMany(numbered('plain', 100));
   await kv.putMany(numbered('deleted-early', 60));
   await kv.putMany(numbered('expires', 20), { ttlMs: YEARS_MS });
@@ -64,7 +58,7 @@ async function fill(sdk: typeof Sdk, cluster: ReleasedCluster): Promise<void> {
 }
 
 /** Restarts each node, rebuilds one, waits until tombstones are dropped, and writes again. */
-async function liveOn(sdk: typeof Sdk, cluster: ReleasedCluster, folder: string): Promise<void> {
+async function liveOn(sdk: typeof Sdk, cluster: ProcessCluster): Promise<void> {
   await eventually(
     'fences move',
     () => cluster.nodes.some(({ log }) => log.includes('horizon.moved')),
@@ -76,11 +70,11 @@ async function liveOn(sdk: typeof Sdk, cluster: ReleasedCluster, folder: string)
     ['n3', 'SIGTERM'],
   ] as const) {
     await cluster.node(id).stop(signal);
-    if (id === 'n3') rmSync(join(folder, id), { recursive: true });
+    if (id === 'n3') rmSync(join(cluster.folder, id), { recursive: true });
     cluster.node(id).launch();
-    await cluster.serving();
+    await cluster.ready();
   }
-  await using kv = await sdk.connect(cluster.endpoints);
+  await using kv = await sdk.connect(cluster.endpoints.join());
   await kv.putMany(Array.from({ length: 20 }, (_, i) => [`plain/${i}`, `again ${i}`]));
   for (let i = 0; i < 10; i++) {
     await kv.put(`deleted-late/${i}`, 'x');
@@ -101,14 +95,14 @@ async function liveOn(sdk: typeof Sdk, cluster: ReleasedCluster, folder: string)
  * Leaves hints for one node, and the promise of an abandoned round on another. Resolves with what
  * reads found before that.
  */
-async function endInTrouble(sdk: typeof Sdk, cluster: ReleasedCluster): Promise<string[]> {
+async function endInTrouble(sdk: typeof Sdk, cluster: ProcessCluster): Promise<string[]> {
   await cluster.node('n3').stop();
-  await using kv = await sdk.connect(cluster.endpoints);
+  await using kv = await sdk.connect(cluster.endpoints.join());
   for (let i = 0; i < 10; i++) await kv.put(`missed/${i}`, 'n3 was away');
-  const contents = await contentsOf(cluster.endpoints);
+  const contents = await contentsOf(cluster.endpoints.join());
   const cut = { ...NO_FAULT_SETTINGS, dropTo: ['n2'] };
-  await cluster.ask('n1', (node) => node.setFaults(cut));
-  await cluster.ask('n1', async (node) => {
+  await askAs('', cluster.node('n1').endpoint, (node) => node.setFaults(cut));
+  await askAs('', cluster.node('n1').endpoint, async (node) => {
     const key = Buffer.from('given-up');
     const put = node.put(key, Buffer.from('maybe'), { consistency: 'LINEARIZABLE' });
     await put.then(

@@ -1,9 +1,9 @@
-import { execFile } from 'node:child_process';
-import { mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { promisify } from 'node:util';
-import { eventually, freePorts, NodeProcess } from '../support/processes.js';
+import { eventually } from '../support/eventually.js';
+import { kvctlOk } from '../support/kvctl.js';
+import { freePorts } from '../support/ports.js';
+import { NodeProcess } from '../support/process-cluster.js';
+import { tempFolder } from '../support/temp-folder.js';
 import { kvctlOf } from './checkout.js';
 import { archiveFolders } from './record-folders.js';
 
@@ -13,15 +13,14 @@ import { archiveFolders } from './record-folders.js';
  * addresses.
  */
 export async function recordSecured(checkout: string, target: string): Promise<void> {
-  const cwd = mkdtempSync(join(tmpdir(), 'quorate-record-'));
+  const cwd = tempFolder();
   const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
   const flags = ['--identity', join(cwd, 'test/n1.pem'), '--data', join(cwd, 'n1')];
   const node = new NodeProcess('n1', endpoint, flags, kvctlOf(checkout));
-  const kvctl = (line: string) =>
-    promisify(execFile)(process.execPath, [node.program, ...line.split(' ')], { cwd });
+  const options = { program: node.program, cwd };
   try {
     // OpenSSL goes by the clock of the machine, which is years ahead of the recording.
-    await kvctl(`cert init test --members n1=${endpoint} --valid-for 3650d`);
+    await kvctlOk(`cert init test --members n1=${endpoint} --valid-for 3650d`, options);
     node.launch();
     await eventually('it is finalized', () => node.log.includes('the cluster is finalized'));
     for (const line of [
@@ -30,12 +29,11 @@ export async function recordSecured(checkout: string, target: string): Promise<v
       'role set orders --read orders/',
       'revoke thief',
     ]) {
-      await kvctl(`${line} --identity test/admin.pem --endpoints ${endpoint}`);
+      await kvctlOk(`${line} --identity test/admin.pem --endpoints ${endpoint}`, options);
     }
     await node.stop();
     archiveFolders(cwd, ['n1'], join(target, 'secured.tar.gz'));
   } finally {
     await node.stop('SIGKILL');
-    rmSync(cwd, { recursive: true, force: true });
   }
 }

@@ -1,12 +1,16 @@
 import { execFile } from 'node:child_process';
-import { cpSync, mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { cpSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { NO_FAULT_SETTINGS, type FaultSettings } from '../../src/wire/messages/reports.js';
-import { eventually } from '../support/processes.js';
-import { ReleasedCluster } from './released-cluster.js';
-import type { TappedStream } from './wire-tap.js';
+import { eventually } from '../support/eventually.js';
+import { kvctlOk } from '../support/kvctl.js';
+import { freePorts } from '../support/ports.js';
+import type { NodeProcess, ProcessCluster } from '../support/process-cluster.js';
+import { askAs } from '../support/unary-calls.js';
+import { createReleasedCluster } from './released-cluster.js';
+import { kvctlOf } from './checkout.js';
+import { WireTap, type TappedStream } from './wire-tap.js';
 
 const run = promisify(execFile);
 /** A horizon stays two minutes behind the clock, and is looked for once a minute. */
@@ -14,16 +18,15 @@ const HORIZONS_WITHIN_MS = 400_000;
 
 /** Makes the release's nodes and clients send every kind of message, and returns the traffic. */
 export async function tapRelease(checkout: string, release: string): Promise<TappedStream[]> {
-  const folder = mkdtempSync(join(tmpdir(), 'quorate-record-'));
+  await using cluster = await createReleasedCluster(checkout, 4);
+  const endpoints = cluster.endpoints.join();
+  const options = { program: kvctlOf(checkout), endpoints: cluster.endpoints };
+  const taps = await tapNodes(cluster);
   try {
-    await using cluster = await ReleasedCluster.start(checkout, folder, 4);
-    const kvctl = async (...words: string[]): Promise<void> => {
-      const program = join(checkout, 'dist', 'cli', 'kvctl.js');
-      await run(process.execPath, [program, '--endpoints', cluster.endpoints, ...words]);
-    };
+    await cluster.launch();
     const from = performance.now();
-    await useSdk(checkout, release, cluster.endpoints);
-    await kvctl('bench', '--workload', 'A', '--records', '200', '--operations', '1000');
+    await useSdk(checkout, release, endpoints);
+    await kvctlOk('bench --workload A --records 200 --operations 1000', options);
     await eventually(
       'fences move',
       () => cluster.nodes.some(({ log }) => log.includes('horizon.moved')),
@@ -35,48 +38,65 @@ export async function tapRelease(checkout: string, release: string): Promise<Tap
     // Anti-entropy finds the missed writes too.
     await cluster.node('n4').stop();
     for (let i = 0; i < 40; i++) {
-      await cluster.ask('n1', (node) => node.put(Buffer.from(`owed/${i}`), Buffer.from('x')));
+      await askAs('', cluster.node('n1').endpoint, (node) =>
+        node.put(Buffer.from(`owed/${i}`), Buffer.from('x')),
+      );
     }
-    await kvctl('bench', '--records', '300', '--operations', '300', '--prefix', 'missed/');
+    await kvctlOk('bench --records 300 --operations 300 --prefix missed/', options);
     cluster.node('n4').launch();
-    await cluster.serving();
-    await kvctl('repair');
+    await cluster.ready();
+    await kvctlOk('repair', options);
 
     // Nodes that cannot reach another ask each other whether they can.
     await setFaults(cluster, ['n1', 'n3', 'n4'], { dropTo: ['n2'] });
     await eventually('n1 suspects n2', async () => {
-      const { members } = await cluster.ask('n1', (node) => node.status());
+      const { members } = await cluster.node('n1').status();
       return members.some(({ nodeId, status }) => nodeId === 'n2' && status !== 'alive');
     });
     await setFaults(cluster, ['n1', 'n3', 'n4'], {});
 
     // A node that has lost its disk is rebuilt, and copies the promises of abandoned rounds.
     await cluster.node('n3').stop('SIGKILL');
-    rmSync(join(folder, 'n3'), { recursive: true });
+    rmSync(join(cluster.folder, 'n3'), { recursive: true });
     await setFaults(cluster, ['n1'], { dropTo: ['n2', 'n4'] });
     const givenUp = Array.from({ length: 20 }, (_, i) =>
-      cluster.ask('n1', (node) =>
+      askAs('', cluster.node('n1').endpoint, (node) =>
         node.put(Buffer.from(`given-up/${i}`), Buffer.from('x'), { consistency: 'LINEARIZABLE' }),
       ),
     );
     await Promise.allSettled(givenUp);
     cluster.node('n3').launch();
     await setFaults(cluster, ['n1'], {});
-    await cluster.serving();
-    await useSdk(checkout, release, cluster.endpoints);
-    return cluster.taps.flatMap(({ streams }) => streams);
+    await cluster.ready();
+    await useSdk(checkout, release, endpoints);
+    return taps.flatMap(({ streams }) => streams);
   } finally {
-    rmSync(folder, { recursive: true, force: true });
+    for (const tap of taps) tap.close();
   }
 }
 
+/** Puts a tap at each node's address, and lets the node listen on another port behind it. */
+async function tapNodes({ nodes }: ProcessCluster): Promise<WireTap[]> {
+  const portOf = ({ endpoint }: NodeProcess) => Number(endpoint.split(':')[1]);
+  const spare = await freePorts(2 * nodes.length);
+  const hidden = spare.filter((port) => !nodes.map(portOf).includes(port));
+  const taps = nodes.map((node, i) => {
+    node.args = [...node.args, '--listen', `127.0.0.1:${hidden[i]}`];
+    return new WireTap(portOf(node), hidden[i] as number);
+  });
+  await Promise.all(taps.map((tap) => tap.open()));
+  return taps;
+}
+
 function setFaults(
-  cluster: ReleasedCluster,
+  cluster: ProcessCluster,
   ids: readonly string[],
   faults: Partial<FaultSettings>,
 ): Promise<unknown> {
   const all = { ...NO_FAULT_SETTINGS, ...faults };
-  return Promise.all(ids.map((id) => cluster.ask(id, (node) => node.setFaults(all))));
+  return Promise.all(
+    ids.map((id) => askAs('', cluster.node(id).endpoint, (node) => node.setFaults(all))),
+  );
 }
 
 /** The programs find the SDK by the name of its package, so they have to lie in the checkout. */

@@ -2,8 +2,7 @@
 //
 // Writes down what the users of a release rely on. CHECKOUT is the repository at its commit, with
 // its packages and built.
-import { copyFileSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { lastingAnswersOf } from './answer-facts.js';
 import { examplesOf, writeExchanges } from './exchanges.js';
@@ -11,7 +10,7 @@ import { recordFolders } from './record-folders.js';
 import { rareExchanges } from './rare-exchanges.js';
 import { recordSecured } from './record-secured.js';
 import { tapRelease } from './record-wire.js';
-import { ReleasedCluster } from './released-cluster.js';
+import { createReleasedCluster } from './released-cluster.js';
 import { FIXTURES } from './releases.js';
 import { surfaceOf } from './surface.js';
 import { ReleasedWire } from './wire-form.js';
@@ -38,13 +37,12 @@ copyFileSync(proto, join(folder, 'quorate.proto'));
 writeFileSync(join(folder, 'surface.txt'), `${(await surfaceOf(checkout)).join('\n')}\n`);
 
 const wire = new ReleasedWire(readFileSync(proto, 'utf8'));
-const scratch = mkdtempSync(join(tmpdir(), 'quorate-record-'));
 {
-  await using cluster = await ReleasedCluster.start(checkout, scratch, 3);
-  const answers = await lastingAnswersOf(checkout, wire, cluster.endpoints);
+  await using cluster = await createReleasedCluster(checkout, 3);
+  await cluster.launch();
+  const answers = await lastingAnswersOf(checkout, wire, cluster.endpoints.join());
   writeFileSync(join(folder, 'answers.txt'), `${answers.join('\n')}\n`);
 }
-rmSync(scratch, { recursive: true, force: true });
 
 // Each takes some minutes, because it waits until tombstones are dropped.
 const [streams] = await Promise.all([

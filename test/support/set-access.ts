@@ -1,8 +1,9 @@
 import { ACCESS_KEY } from '../../src/core/access/access-record.js';
 import { formatVersion, type Version } from '../../src/core/records/version.js';
 import { KvError } from '../../src/index.js';
-import { eventually } from './processes.js';
-import { askAs, type SecureNodes } from './secure-nodes.js';
+import { eventually } from './eventually.js';
+import type { InProcessCluster } from './in-process-cluster.js';
+import { askAs } from './unary-calls.js';
 
 export function accessBytes(fields: object): Uint8Array {
   return Buffer.from(JSON.stringify({ format: 1, ...fields }));
@@ -10,11 +11,11 @@ export function accessBytes(fields: object): Uint8Array {
 
 /** Replaces the access record, and waits until these nodes follow it. */
 export async function setAccess(
-  nodes: SecureNodes,
+  cluster: InProcessCluster,
   fields: object,
-  ids = nodes.ids,
+  ids = cluster.nodes.map(({ id }) => id),
 ): Promise<void> {
-  const { version } = await askAs(nodes.fileOf('n1'), nodes.node().endpoint, async (client) => {
+  const { version } = await askAs(cluster.fileOf('n1'), cluster.node().endpoint, async (client) => {
     const { found, value } = await client.get(ACCESS_KEY);
     return client.put(ACCESS_KEY, accessBytes(fields), {
       consistency: 'LINEARIZABLE',
@@ -23,7 +24,7 @@ export async function setAccess(
   });
   for (const id of ids) {
     await eventually(`${id} follows the access record`, async () => {
-      const { access } = await nodes.node(id).status();
+      const { access } = await cluster.node(id).status();
       return access?.version === formatVersion(version as Version);
     });
   }

@@ -1,5 +1,6 @@
 import { once } from 'node:events';
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 /** One connection through the proxy. */
 interface Flow {
@@ -13,8 +14,10 @@ export class TcpProxy implements Disposable {
   endpoint = '';
   /** The connections that it has accepted. */
   dials = 0;
-  /** Each way. */
-  delayMs = 0;
+  /** The delay of bytes on their way to a target. */
+  requestDelayMs = 0;
+  /** The delay of bytes on their way back. */
+  responseDelayMs = 0;
   readonly #flows = new Set<Flow>();
   readonly #frozen = new Set<string>();
   readonly #server = createServer({ noDelay: true }, (near) => this.#accept(near));
@@ -22,9 +25,10 @@ export class TcpProxy implements Disposable {
   /** New connections go to the `targets` in turn. */
   private constructor(public targets: readonly string[]) {}
 
-  static async start(...targets: string[]): Promise<TcpProxy> {
+  /** Listens on `port`, or on any free port. */
+  static async start(targets: readonly string[], port = 0): Promise<TcpProxy> {
     const proxy = new TcpProxy(targets);
-    await once(proxy.#server.listen(0, '127.0.0.1'), 'listening');
+    await once(proxy.#server.listen(port, '127.0.0.1'), 'listening');
     proxy.endpoint = `127.0.0.1:${(proxy.#server.address() as AddressInfo).port}`;
     return proxy;
   }
@@ -61,14 +65,17 @@ export class TcpProxy implements Disposable {
     const far = connect({ host: '127.0.0.1', port: Number(target.split(':')[1]), noDelay: true });
     const flow: Flow = { target, sockets: [near, far], isForgotten: false };
     this.#flows.add(flow);
-    this.#pass(flow, near, far);
-    this.#pass(flow, far, near);
+    this.#pass(flow, near, far, () => this.requestDelayMs);
+    this.#pass(flow, far, near, () => this.responseDelayMs);
     if (this.#frozen.has(target)) this.freeze(target);
   }
 
-  #pass(flow: Flow, from: Socket, to: Socket): void {
-    const later = (action: () => void) =>
-      this.delayMs === 0 ? action() : setTimeout(action, this.delayMs);
+  #pass(flow: Flow, from: Socket, to: Socket, delayMs: () => number): void {
+    // Actions keep their order, also when the delay changes between them.
+    let previous: Promise<unknown> = Promise.resolve();
+    const later = (action: () => void): void => {
+      previous = Promise.all([previous, delayMs() > 0 && sleep(delayMs())]).then(action);
+    };
     from.on('error', () => {});
     from.on('data', (bytes) => flow.isForgotten || later(() => to.write(bytes)));
     from.on('close', () => {

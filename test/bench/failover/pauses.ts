@@ -3,7 +3,7 @@ import { EventEmitter, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { connect, jsonCodec, type Codec, type Kv } from '../../../src/index.js';
-import { KVCTL } from '../../support/processes.js';
+import { KVCTL } from '../../support/kvctl.js';
 import { percentile } from '../percentiles.js';
 import { EtcdCluster } from '../speed/etcd.js';
 import type { Processes } from '../speed/processes.js';

@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { ROOT } from '../../support/paths.js';
-import { freePorts } from '../../support/processes.js';
+import { freePorts } from '../../support/ports.js';
 import type { Processes } from '../speed/processes.js';
 import { PUTS_PER_SECOND, type WatchedStore } from './store.js';
 

@@ -1,5 +1,5 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 import type { Processes } from '../speed/processes.js';
 import { QuorateCluster } from '../speed/quorate.js';
 import { PUTS_PER_SECOND, type WatchedStore } from './store.js';

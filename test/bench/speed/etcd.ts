@@ -4,7 +4,8 @@ import { existsSync, mkdtempSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { createInterface, type Interface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
-import { eventually, freePorts } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { freePorts } from '../../support/ports.js';
 import type { Launched, Processes } from './processes.js';
 import type { Data, Seen, Store, Task } from './task.js';
 

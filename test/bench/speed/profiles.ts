@@ -1,7 +1,7 @@
 import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { Session, type Profiler } from 'node:inspector';
 import { join } from 'node:path';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 
 export type StopProfile = () => Promise<Profiler.Profile>;
 

@@ -7,8 +7,10 @@ import { isListening } from '../../../cluster/node-process.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
-import { eventually, freePorts, KVCTL } from '../../support/processes.js';
 import { kvctlOf } from '../../released/checkout.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { freePorts } from '../../support/ports.js';
 import type { Launched, Processes } from './processes.js';
 
 const PROFILER = new URL('profile-on-signal.js', import.meta.url).href;

@@ -6,28 +6,29 @@ import { call, UnaryCaller } from '../../../src/wire/client/unary-calls.js';
 import type { v1 } from '../../../src/wire/messages/messages.js';
 import { CLUSTER_SERVICE } from '../../../src/wire/messages/services.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { askAs } from '../../support/unary-calls.js';
 import { openTunnel } from '../observability/tunnel.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
 import { codeOf, setAccess } from '../../support/set-access.js';
 
 const text = (key: string) => Buffer.from(key);
 const ADMIN = { from: 'a:1', role: 'admin', name: 'boss', serial: '1', notBeforeMs: 0 };
 
-let nodes: SecureNodes;
+let cluster: InProcessCluster;
 let n1: string;
 
 beforeAll(async () => {
-  nodes = await SecureNodes.start(3);
-  n1 = nodes.node().endpoint;
-  await nodes.restart('n1', { insecure: true });
-  await nodes.serving();
-  await setAccess(nodes, { roles: { orders: { write: ['orders/'] } } });
+  cluster = await InProcessCluster.start(3, { tls: true });
+  n1 = cluster.node().endpoint;
+  await cluster.node().start({ insecure: true });
+  await cluster.ready();
+  await setAccess(cluster, { roles: { orders: { write: ['orders/'] } } });
 });
 
-afterAll(() => nodes[Symbol.asyncDispose]());
+afterAll(() => cluster[Symbol.asyncDispose]());
 
 const auditOf = (id: string) =>
-  nodes.log.map((line) => JSON.parse(line) as { node: string }).filter(({ node }) => node === id);
+  cluster.log.map((line) => JSON.parse(line) as { node: string }).filter(({ node }) => node === id);
 
 /** Sends n1 a Forward as it is given. An empty `pem` means no TLS. */
 async function forward(pem: string, fields: v1.IForwardRequest): Promise<string> {
@@ -41,7 +42,7 @@ async function forward(pem: string, fields: v1.IForwardRequest): Promise<string>
 }
 
 test('a forwarded call has the rights of its caller, not those of the forwarding node', async () => {
-  const shop = await nodes.ca.identity('orders', 'shop');
+  const shop = await cluster.ca.identity('orders', 'shop');
   await askAs(shop, `${n1}/n2`, async (n2) => {
     expect(await n2.status()).toMatchObject({ nodeId: 'n2' });
     expect(await codeOf(n2.put(text('orders/1'), text('v')))).toBe('ok');
@@ -57,8 +58,8 @@ test('a forwarded call has the rights of its caller, not those of the forwarding
 });
 
 test('through a tunnel, the audit log of each node names the operator', async () => {
-  using tunnel = await openTunnel(nodes.endpoints);
-  const file = nodes.write('ada', await nodes.ca.identity('admin', 'ada'));
+  using tunnel = await openTunnel(cluster.endpoints);
+  const file = cluster.write('ada', await cluster.ca.identity('admin', 'ada'));
   expect(await tunnel.kvctl(`--identity ${file} repair --node n3`)).toMatchObject({ code: 0 });
   expect(auditOf('n3')).toContainEqual(
     expect.objectContaining({ audit: 'admin', who: 'admin/ada', call: 'Cluster.Repair' }),
@@ -66,7 +67,7 @@ test('through a tunnel, the audit log of each node names the operator', async ()
 });
 
 test('a node forwards a bounded number of requests at once, and any number in turn', async () => {
-  await askAs(nodes.fileOf('n3'), `${n1}/n2`, async (n2) => {
+  await askAs(cluster.fileOf('n3'), `${n1}/n2`, async (n2) => {
     const get = () => codeOf(n2.get(text('k')));
     const burst = await Promise.all(Array.from({ length: 500 }, get));
     expect(new Set(burst)).toEqual(new Set(['ok', 'OVERLOADED']));
@@ -76,11 +77,11 @@ test('a node forwards a bounded number of requests at once, and any number in tu
 
 test('only a node may name another caller', async () => {
   for (const role of ['orders', 'admin']) {
-    const pem = await nodes.ca.identity(role, 'app');
+    const pem = await cluster.ca.identity(role, 'app');
     for (const node of ['n1', 'n2'])
       expect(await forward(pem, { node, caller: ADMIN })).toBe('FORBIDDEN');
   }
-  const node = nodes.fileOf('n2');
+  const node = cluster.fileOf('n2');
   expect(await forward(node, { node: 'n1', caller: ADMIN })).toBe('ok');
   expect(await forward(node, { node: 'n1', caller: { ...ADMIN, role: 'reader' } })).toBe(
     'FORBIDDEN',
@@ -95,8 +96,8 @@ test('a node that takes calls without TLS opens no way to one that does not', as
 });
 
 test('calls go only to members, and channels and forwards are not forwarded', async () => {
-  const pem = await nodes.ca.identity('admin', 'app');
-  for (const node of ['n9', '', nodes.node('n2').endpoint])
+  const pem = await cluster.ca.identity('admin', 'app');
+  for (const node of ['n9', '', cluster.node('n2').endpoint])
     expect(await forward(pem, { node })).toBe('UNAVAILABLE');
   for (const method of ['/quorate.v1.Peer/Channel', CLUSTER_SERVICE.forward.path, 'constructor'])
     expect(await forward(pem, { node: 'n2', method })).toBe('INVALID_ARGUMENT');

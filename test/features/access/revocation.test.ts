@@ -3,47 +3,48 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { connect } from '../../../src/index.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 import { days } from '../../support/identities.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
 import { text } from '../../support/fake-node.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { codeOf, collect, setAccess } from '../../support/set-access.js';
+import { askAs } from '../../support/unary-calls.js';
 
 // The tests tell one story, on one cluster.
 const roles = { orders: { write: ['orders/'] } };
 const anHourAgo = new Date(Date.now() - 3_600_000);
-let nodes: SecureNodes;
+let cluster: InProcessCluster;
 let stolen: string;
 let renewed: string;
 
 beforeAll(async () => {
-  nodes = await SecureNodes.start(3);
-  stolen = await nodes.ca.identity('writer', 'shop');
-  renewed = await nodes.ca.identity('orders', 'shop', days(0, 100));
+  cluster = await InProcessCluster.start(3, { tls: true });
+  stolen = await cluster.ca.identity('writer', 'shop');
+  renewed = await cluster.ca.identity('orders', 'shop', days(0, 100));
 });
-afterAll(() => nodes[Symbol.asyncDispose]());
+afterAll(() => cluster[Symbol.asyncDispose]());
 
 const onN1 = <T>(identity: string, ask: (client: UnaryClient) => Promise<T>) =>
-  askAs(identity, nodes.node().endpoint, ask);
+  askAs(identity, cluster.node().endpoint, ask);
 const readOnN1 = (identity: string, key = 'orders/1') =>
   codeOf(onN1(identity, (client) => client.get(text(key), { consistency: 'ONE' })));
 const isConnected = async (from: string, to: string) =>
-  (await nodes.node(from).status()).peers.some(
+  (await cluster.node(from).status()).peers.some(
     ({ nodeId, state }) => nodeId === to && state === 'connected',
   );
 
 test('reading the access record counts as no request', async () => {
-  expect(await nodes.node().status()).toMatchObject({ reads: 0, access: { version: '' } });
+  expect(await cluster.node().status()).toMatchObject({ reads: 0, access: { version: '' } });
 });
 
 test('a revoked name loses its open channels and watches, and a new certificate works', async () => {
   const patience = { timeoutMs: 30_000, connectTimeoutMs: 30_000 };
-  await using kv = await connect({ endpoints: nodes.endpoints, identity: stolen, ...patience });
+  await using kv = await connect({ endpoints: cluster.endpoints, identity: stolen, ...patience });
   await kv.put('orders/1', '1', { consistency: 'ALL' });
   const impatient = kv.with({ timeoutMs: 100 });
   const watched = codeOf(collect(impatient.watch()));
-  await setAccess(nodes, { roles, revoked: { shop: anHourAgo } });
-  for (const endpoint of nodes.endpoints) {
+  await setAccess(cluster, { roles, revoked: { shop: anHourAgo } });
+  for (const endpoint of cluster.endpoints) {
     await expect(askAs(stolen, endpoint, (client) => client.describe())).rejects.toThrow(
       'shop was revoked',
     );
@@ -58,25 +59,25 @@ test('a revoked name loses its open channels and watches, and a new certificate 
 });
 
 test('a revoked node is cut off in both directions, and comes back with a new certificate', async () => {
-  await setAccess(nodes, { roles, revoked: { shop: anHourAgo, n3: anHourAgo } }, ['n1', 'n2']);
+  await setAccess(cluster, { roles, revoked: { shop: anHourAgo, n3: anHourAgo } }, ['n1', 'n2']);
   for (const id of ['n1', 'n2']) {
     await eventually(
       `${id} and n3 are apart`,
       async () => !(await isConnected(id, 'n3')) && !(await isConnected('n3', id)),
     );
   }
-  nodes.write('n3', await nodes.ca.identity('node', 'n3', days(0, 100)));
-  await nodes.restart('n3');
-  await nodes.serving();
+  cluster.write('n3', await cluster.ca.identity('node', 'n3', days(0, 100)));
+  await cluster.node('n3').start();
+  await cluster.ready();
   expect(
     await codeOf(onN1(renewed, (client) => client.get(text('orders/1'), { consistency: 'ALL' }))),
   ).toBe('ok');
 });
 
 test('without a quorum the last rules hold, also after a restart', async () => {
-  await Promise.all(['n2', 'n3'].map((id) => nodes.node(id).stop()));
+  await Promise.all(['n2', 'n3'].map((id) => cluster.node(id).stop()));
   expect(await readOnN1(renewed)).toBe('ok');
-  await nodes.restart('n1');
+  await cluster.node().start();
   expect([await readOnN1(stolen), await readOnN1(renewed, 'stock/1')]).toEqual([
     'UNAUTHENTICATED',
     'FORBIDDEN',
@@ -84,13 +85,13 @@ test('without a quorum the last rules hold, also after a restart', async () => {
 });
 
 test('a node that has lost its folder serves no key until it knows the revocations', async () => {
-  await nodes.node().stop();
-  rmSync(join(nodes.folder, 'n1'), { recursive: true });
-  await nodes.restart('n1');
+  await cluster.node().stop();
+  rmSync(join(cluster.folder, 'n1'), { recursive: true });
+  await cluster.node().start();
   await expect(onN1(stolen, (client) => client.get(text('orders/1')))).rejects.toThrow(
     'has not read the access record',
   );
-  await Promise.all(['n2', 'n3'].map((id) => nodes.restart(id)));
+  await Promise.all(['n2', 'n3'].map((id) => cluster.node(id).start()));
   await eventually('n1 refuses the name', async () => {
     const code = await readOnN1(stolen);
     expect(code).not.toBe('ok');

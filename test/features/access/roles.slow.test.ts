@@ -12,9 +12,10 @@ import { v1 } from '../../../src/wire/messages/messages.js';
 import { PEER_SERVICE } from '../../../src/wire/messages/services.js';
 import { codeFromWire } from '../../../src/wire/messages/status.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
-import { ROOT } from '../../support/paths.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
 import { text, until } from '../../support/fake-node.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { ROOT } from '../../support/paths.js';
+import { askAs } from '../../support/unary-calls.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from '../../unit/wire/raw-client.js';
 import { accessBytes, codeOf, collect, setAccess } from '../../support/set-access.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
@@ -28,16 +29,19 @@ const ROLES = {
 const CALLERS = ['orders', 'reader', 'writer', 'admin', 'plain', 'node'];
 const from = (least: string): string[] => CALLERS.slice(CALLERS.indexOf(least));
 
-let nodes: SecureNodes;
+let cluster: InProcessCluster;
 const identities = new Map([['plain', '']]);
 const rawClients = new Map<string, Client>();
 
 beforeAll(async () => {
-  nodes = await SecureNodes.start(1, { insecure: true, 'unsafe-faults': true });
-  const { endpoint } = nodes.node();
+  cluster = await InProcessCluster.start(1, {
+    tls: true,
+    flags: { insecure: true, 'unsafe-faults': true },
+  });
+  const { endpoint } = cluster.node();
   rawClients.set('plain', new Client(endpoint, credentials.createInsecure()));
   for (const role of [...CALLERS, 'slow', 'unknown'].filter((each) => each !== 'plain')) {
-    const identity = await nodes.ca.identity(role, `a-${role}`);
+    const identity = await cluster.ca.identity(role, `a-${role}`);
     identities.set(role, identity);
     const { context } = new IdentitySource(identity).identity;
     const tls = credentials.createFromSecureContext(context, {
@@ -45,24 +49,24 @@ beforeAll(async () => {
     });
     rawClients.set(role, new Client(endpoint, tls, { 'grpc.ssl_target_name_override': 'n1' }));
   }
-  await setAccess(nodes, { roles: ROLES });
+  await setAccess(cluster, { roles: ROLES });
 });
 
 afterAll(async () => {
   for (const client of rawClients.values()) client.close();
-  await nodes[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 const rawAs = (role: string) => rawClients.get(role) as Client;
 const sdkAs = (role: string) =>
   connect({
-    endpoints: nodes.endpoints,
+    endpoints: cluster.endpoints,
     identity: identities.get(role),
     timeoutMs: 30_000,
     connectTimeoutMs: 30_000,
   });
 const unaryAs = <T>(role: string, ask: (client: UnaryClient) => Promise<T>) =>
-  askAs(identities.get(role) as string, nodes.node().endpoint, ask);
+  askAs(identities.get(role) as string, cluster.node().endpoint, ask);
 
 describe('each method of the proto', () => {
   const proto = loadSync(join(ROOT, 'proto/quorate.proto'));
@@ -251,14 +255,15 @@ test('each item of a batch is judged by itself, and a refused one is not stored'
   );
   expect(results.map(({ code }) => code)).toEqual([undefined, 'FORBIDDEN', undefined, 'FORBIDDEN']);
   expect(await kv.getMany(keys)).toEqual(['2', undefined, '2']);
-  expect(nodes.log.join('\n')).toMatch(
+  expect(cluster.log.join('\n')).toMatch(
     /"audit":"denied","who":"orders\/a-orders".*"call":"put","key":/,
   );
 });
 
 test('a scan cannot leave its prefix, neither by its bounds nor by its token', async () => {
   const range = { gte: text('orders/'), lt: text('orders0'), reverse: false };
-  const token = encodeScanToken({ ...range, clusterId: nodes.node().clusterId }, text('a'));
+  const { clusterId } = await cluster.node().status();
+  const token = encodeScanToken({ ...range, clusterId }, text('a'));
   await unaryAs('orders', async (unary) => {
     await expect(unary.scan({ ...range, token })).rejects.toThrow(/^token: /);
     await expect(unary.scan({ gte: range.gte })).rejects.toThrow(
@@ -300,7 +305,7 @@ test('scans, watches and the count of keys pass over the access record', async (
     { value: 'after' },
   ]);
   expect(await collect(kv.scan({ keysOnly: true }))).toHaveLength(
-    (await nodes.node().status()).contents?.keys ?? -1,
+    (await cluster.node().status()).contents?.keys ?? -1,
   );
 });
 
@@ -339,9 +344,9 @@ test('a change of roles holds for open connections and watches, and is in the au
   expect(await codeOf(kv.get('config/1'))).toBe('ok');
   await unaryAs('unknown', async (unary) => {
     expect(await codeOf(unary.get(text('k')))).toBe('UNAVAILABLE');
-    await setAccess(nodes, { roles: { orders: {}, unknown: { write: [''] } } });
+    await setAccess(cluster, { roles: { orders: {}, unknown: { write: [''] } } });
     await unary.put(text('config/1'), text('1'));
   });
   expect([await codeOf(kv.get('config/1')), await watched]).toEqual(['FORBIDDEN', 'FORBIDDEN']);
-  expect(nodes.log.join('\n')).toMatch(/"audit":"admin","who":"node\/n1".*deleted role slow/);
+  expect(cluster.log.join('\n')).toMatch(/"audit":"admin","who":"node\/n1".*deleted role slow/);
 });

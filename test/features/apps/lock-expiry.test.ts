@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { onStage } from '../../sim/stage.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 import { all, HOUR_MS, sharedStore } from '../../support/shared-store.js';
 import { clientOn } from './sim-client.js';
 

@@ -1,7 +1,7 @@
 import { once } from 'node:events';
 import { expect, test } from 'vitest';
 import type { Job, Queue } from '../../../src/index.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 import { all, HOUR_MS, INVALID, sharedStore, upTo } from '../../support/shared-store.js';
 
 const at = sharedStore();

@@ -1,7 +1,6 @@
 import { readdirSync, readFileSync } from 'node:fs';
 import { beforeEach, expect, expectTypeOf, test, vi } from 'vitest';
 import { json } from '../../../src/index.js';
-import { eventually } from '../../support/processes.js';
 import { account } from '../../../src/client/examples/recipes/account.js';
 import { remember } from '../../../src/client/examples/recipes/cache.js';
 import { featureFlags } from '../../../src/client/examples/recipes/flags.js';
@@ -10,6 +9,7 @@ import { logins } from '../../../src/client/examples/recipes/logins.js';
 import { mailer } from '../../../src/client/examples/recipes/mailer.js';
 import { isAllowed } from '../../../src/client/examples/recipes/rate-limiter.js';
 import { users } from '../../../src/client/examples/recipes/users.js';
+import { eventually } from '../../support/eventually.js';
 import { HOUR_MS, sharedStore, upTo } from '../../support/shared-store.js';
 
 // All recipes run with one of three nodes down.

@@ -4,8 +4,10 @@ import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { expect, onTestFinished, test } from 'vitest';
 import { connect, json } from '../../../src/index.js';
+import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
-import { eventually, freePorts, ProcessCluster } from '../../support/processes.js';
+import { freePorts } from '../../support/ports.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
 import type { Order } from '../../../src/client/examples/shop/shop.js';
 
@@ -114,7 +116,7 @@ test('a shop loses no login, order or job while it and its cluster are restarted
       expect(await node.stop()).toBe(0);
       await someMoreCustomers();
       node.launch();
-      await cluster.connected();
+      await cluster.ready();
       const shop = shops[at];
       if (shop === undefined) continue;
       mail.refused.clear();

@@ -8,7 +8,7 @@ import { createClientThrough } from '../../../src/client/connect-through.js';
 import { createClient, json, type Kv } from '../../../src/index.js';
 import { startNode } from '../../../src/node/embedded.js';
 import { onStage, type Stage } from '../../sim/stage.js';
-import { freePorts } from '../../support/processes.js';
+import { freePorts } from '../../support/ports.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { clientOn } from './sim-client.js';
 

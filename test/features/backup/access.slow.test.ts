@@ -3,9 +3,10 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { metricsText } from '../../../cli/serve/metrics.js';
 import { text } from '../../support/fake-node.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { ROOT } from '../../support/paths.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
 import { codeOf, setAccess } from '../../support/set-access.js';
+import { askAs } from '../../support/unary-calls.js';
 import { resultOf, startKvctl } from './kvctl.js';
 
 // The tests tell one story: a cluster is backed up, lost and restored.
@@ -13,26 +14,26 @@ const FORMAT_1 = join(ROOT, 'test/features/backup/format-1');
 const FLAGS = { 'max-drift-ms': 200 };
 const roles = { orders: { read: [], write: ['orders/'] } };
 const anHourAgo = new Date(Date.now() - 3_600_000).toISOString();
-let nodes: SecureNodes;
+let cluster: InProcessCluster;
 let folder: string;
 let first: Record<string, unknown>;
 
 beforeAll(async () => {
-  nodes = await SecureNodes.start(1, FLAGS);
-  folder = join(nodes.folder, 'backups');
+  cluster = await InProcessCluster.start(1, { tls: true, flags: FLAGS });
+  folder = join(cluster.folder, 'backups');
   for (const role of ['reader', 'writer', 'admin', 'orders'])
-    nodes.write(role, await nodes.ca.identity(role, role));
-  nodes.write('former', await nodes.ca.identity('admin', 'former'));
-  await setAccess(nodes, { roles });
+    cluster.write(role, await cluster.ca.identity(role, role));
+  cluster.write('former', await cluster.ca.identity('admin', 'former'));
+  await setAccess(cluster, { roles });
   await putAs('orders');
 });
-afterAll(() => nodes[Symbol.asyncDispose]());
+afterAll(() => cluster[Symbol.asyncDispose]());
 
 const flagsOf = (name: string) => [
   '--endpoints',
-  nodes.endpoints.join(),
+  cluster.endpoints.join(),
   '--identity',
-  nodes.fileOf(name),
+  cluster.fileOf(name),
   '--timeout',
   '20s',
   '-o',
@@ -41,7 +42,7 @@ const flagsOf = (name: string) => [
 const kvctl = (name: string, ...args: string[]) => startKvctl([...args, ...flagsOf(name)]);
 const putAs = (name: string) =>
   codeOf(
-    askAs(nodes.fileOf(name), nodes.node().endpoint, (client) =>
+    askAs(cluster.fileOf(name), cluster.node().endpoint, (client) =>
       client.put(text('orders/1'), text('a')),
     ),
   );
@@ -52,15 +53,15 @@ async function restoreAs(name: string, ...args: string[]): Promise<Record<string
 }
 
 async function readMetric(): Promise<number> {
-  const metrics = metricsText(await nodes.node().status());
+  const metrics = metricsText(await cluster.node().status());
   return Number(/^quorate_last_backup_timestamp_seconds\S* (.*)$/m.exec(metrics)?.[1]);
 }
 
 async function loseCluster(): Promise<void> {
-  await nodes.node().stop();
-  rmSync(join(nodes.folder, 'n1'), { recursive: true });
-  await nodes.restart('n1', FLAGS);
-  await nodes.serving();
+  await cluster.node().stop();
+  rmSync(join(cluster.folder, 'n1'), { recursive: true });
+  await cluster.node().start(FLAGS);
+  await cluster.ready();
 }
 
 test('the metric counts only backups of all keys, and survives a restart', async () => {
@@ -70,15 +71,15 @@ test('the metric counts only backups of all keys, and survives a restart', async
   expect(await readMetric()).toBe(0);
   first = await resultOf(kvctl('reader', 'backup', folder));
   expect(first).toMatchObject({ keys: 1, hasAccess: true });
-  await nodes.restart('n1', FLAGS);
-  await nodes.serving();
+  await cluster.node().start(FLAGS);
+  await cluster.ready();
   expect(await readMetric()).toBe(Date.parse(String(first['at'])) / 1_000);
 });
 
 test('a restore into the original cluster does not bring back a deleted role', async () => {
-  await setAccess(nodes, { roles, revoked: { former: anHourAgo } });
+  await setAccess(cluster, { roles, revoked: { former: anHourAgo } });
   await resultOf(kvctl('reader', 'backup', folder));
-  await setAccess(nodes, {});
+  await setAccess(cluster, {});
   expect(await restoreAs('admin', folder, '--replace')).toMatchObject({ access: 'skipped' });
   expect(await putAs('orders')).toBe('UNAVAILABLE');
 });
@@ -112,7 +113,7 @@ test('an admin restores the roles, and also the revocations after the chosen sna
 });
 
 test('a restore keeps an existing role, does not lock itself out, and reports both', async () => {
-  await setAccess(nodes, { roles: { orders: { write: ['other/'] } } });
+  await setAccess(cluster, { roles: { orders: { write: ['other/'] } } });
   const result = await restoreAs('former', folder);
   expect(result).toMatchObject({ access: 'partial' });
   expect(result['notes']).toMatch(/role orders keeps.*revocation of former is not restored/s);
@@ -129,7 +130,7 @@ test('a restore from a pipe uses the data volume if the temporary folder is not 
   await loseCluster();
   const { code, err } = await restoreWith('').ended;
   expect(`${code} ${err}`).toMatch(/^1 .*Set TMPDIR/s);
-  expect(await resultOf(restoreWith(join(nodes.folder, 'n1')))).toMatchObject({ written: 1 });
+  expect(await resultOf(restoreWith(join(cluster.folder, 'n1')))).toMatchObject({ written: 1 });
   expect(await putAs('orders')).toBe('ok');
 });
 
@@ -141,13 +142,13 @@ test('a backup of an earlier release is restored with a warning', async () => {
 
 test('a restore does not revoke the certificate that a node uses', async () => {
   const aMinuteAgo = Date.now() - 60_000;
-  nodes.write('n1', await nodes.ca.identity('node', 'n1', { notBeforeMs: aMinuteAgo }));
+  cluster.write('n1', await cluster.ca.identity('node', 'n1', { notBeforeMs: aMinuteAgo }));
   await loseCluster();
-  await setAccess(nodes, { revoked: { n1: anHourAgo } });
+  await setAccess(cluster, { revoked: { n1: anHourAgo } });
   await resultOf(kvctl('reader', 'backup', `${folder}-node`));
   await loseCluster();
   expect(await restoreAs('admin', `${folder}-node`)).toMatchObject({ access: 'restored' });
-  nodes.write('n1', await nodes.ca.identity('node', 'n1'));
+  cluster.write('n1', await cluster.ca.identity('node', 'n1'));
   await loseCluster();
   expect(await restoreAs('admin', `${folder}-node`)).toMatchObject({ access: 'partial' });
   expect(await putAs('n1')).toBe('ok');

@@ -2,42 +2,42 @@ import { cpSync, readdirSync, statSync, truncateSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { bytesCodec, connect, type Kv } from '../../../src/index.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { ROOT } from '../../support/paths.js';
 import { collect, setAccess } from '../../support/set-access.js';
-import { SecureNodes } from '../../support/secure-nodes.js';
 import { resultOf, startKvctl } from './kvctl.js';
 import { contentsOf } from './quiet-cluster.js';
 import { latin1Of } from '../../../src/core/bytes.js';
 
 const FORMAT_1 = join(ROOT, 'test/features/backup/format-1');
 
-let nodes: SecureNodes;
+let cluster: InProcessCluster;
 let kv: Kv<string>;
 
 beforeAll(async () => {
-  nodes = await SecureNodes.start(1, { 'max-drift-ms': 200 });
+  cluster = await InProcessCluster.start(1, { tls: true, flags: { 'max-drift-ms': 200 } });
   for (const role of ['reader', 'writer', 'shop'])
-    nodes.write(role, await nodes.ca.identity(role, role));
-  await setAccess(nodes, { roles: { shop: { read: ['user/'] } } });
+    cluster.write(role, await cluster.ca.identity(role, role));
+  await setAccess(cluster, { roles: { shop: { read: ['user/'] } } });
   kv = await connect({
-    endpoints: nodes.endpoints,
-    identity: nodes.fileOf('writer'),
+    endpoints: cluster.endpoints,
+    identity: cluster.fileOf('writer'),
     timeoutMs: 20_000,
   });
 });
 
 afterAll(async () => {
   await kv.close();
-  await nodes[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 function kvctl(role: string, ...args: string[]) {
-  const to = ['--endpoints', nodes.endpoints.join(), '--identity', nodes.fileOf(role)];
+  const to = ['--endpoints', cluster.endpoints.join(), '--identity', cluster.fileOf(role)];
   return startKvctl([...args, ...to, '--timeout', '20s', '-o', 'json']);
 }
 
 test('a reader saves private files, and a writer restores them', async () => {
-  const folder = join(nodes.folder, 'backups');
+  const folder = join(cluster.folder, 'backups');
   await kv.putMany(Object.entries({ 'user/1': 'Ada', 'user/2': 'Bob' }));
   const full = await resultOf(kvctl('reader', 'backup', folder));
   expect(full).toMatchObject({ kind: 'full', keys: 2 });
@@ -48,7 +48,7 @@ test('a reader saves private files, and a writer restores them', async () => {
     changed: 1,
     deleted: 1,
   });
-  expect((await nodes.node().status()).snapshots).toMatchObject({ held: 0 });
+  expect((await cluster.node().status()).snapshots).toMatchObject({ held: 0 });
   expect(await resultOf(kvctl('reader', 'backup', folder, '--check-latest', '26h'))).toMatchObject({
     keys: 2,
   });
@@ -108,7 +108,7 @@ test('a backup of format 1 is listed, printed and restored', async () => {
 });
 
 test('nothing is restored from a damaged chain, and a monitor is told of an old one', async () => {
-  const folder = join(nodes.folder, 'damaged');
+  const folder = join(cluster.folder, 'damaged');
   cpSync(FORMAT_1, folder, { recursive: true });
   const monitor = await kvctl('reader', 'backup', folder, '--check-latest', '1s').ended;
   expect(`${monitor.code} ${monitor.err}`).toMatch(/^1 .*BACKUP_TOO_OLD/s);

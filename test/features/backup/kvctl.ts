@@ -1,6 +1,6 @@
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { KVCTL } from '../../support/processes.js';
+import { KVCTL } from '../../support/kvctl.js';
 
 /** Starts kvctl by a script of `sh`, in which `"$@"` is the command. */
 export function startKvctl(args: readonly string[], script = 'exec "$@"') {

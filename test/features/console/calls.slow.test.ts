@@ -13,26 +13,27 @@ import { partitionOf } from '../../../src/core/cluster/placement.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { connect, type Kv } from '../../../src/index.js';
-import { eventually } from '../../support/processes.js';
-import { kvctl, startStage, type Stage } from '../../support/observed-cluster.js';
+import { eventually } from '../../support/eventually.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctl } from '../../support/kvctl.js';
 import { openConsole, type ConsoleClient } from './console-client.js';
 
 const PATIENT = { timeout: 30_000 };
 
-let stage: Stage;
+let cluster: InProcessCluster;
 let ui: ConsoleClient;
 let kv: Kv<string>;
 
 beforeAll(async () => {
-  stage = await startStage();
-  ui = await openConsole(stage.settings);
-  kv = await connect({ endpoints: stage.endpoints, consistency: 'ALL', timeoutMs: 20_000 });
+  cluster = await InProcessCluster.start(3, { inMemory: true });
+  ui = await openConsole(cluster.settings);
+  kv = await connect({ endpoints: cluster.endpoints, consistency: 'ALL', timeoutMs: 20_000 });
 });
 
 afterAll(async () => {
   await kv.close();
   await ui[Symbol.asyncDispose]();
-  await stage[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 const put = (key: string, value: string, seen: SeenValue, level: Consistency, via = '') =>
@@ -108,7 +109,7 @@ test('the pages lead past a long run of deleted keys', async () => {
     ['gone/c', ''],
   ]);
   await Promise.all(gone.map((key) => kv.delete(key)));
-  const watch = new ClusterWatch(stage.settings);
+  const watch = new ClusterWatch(cluster.settings);
   const page = (from = '') => listKeys(watch, { prefix: 'gone/', from, via: '' }, 1);
   const pages = [await page()];
   for (let next; pages.length < 50 && (next = pages.at(-1)?.next);) pages.push(await page(next));
@@ -142,15 +143,15 @@ test('a value that expires while it is edited can be saved at LINEARIZABLE', asy
 });
 
 test('the log is read on from its last line', async () => {
-  const look = await reportNodes(stage.settings);
+  const look = await reportNodes(cluster.settings);
   const known: KnownEvents = new Map();
-  const first = await readEvents(stage.settings, look, known);
-  const second = await readEvents(stage.settings, look, known);
+  const first = await readEvents(cluster.settings, look, known);
+  const second = await readEvents(cluster.settings, look, known);
   expect(second).toEqual(expect.arrayContaining(first));
   expect(new Set(second.map(({ node, sequence }) => `${node} ${sequence}`)).size).toBe(
     second.length,
   );
-  const { events } = await withNode(stage.endpoints[0] ?? '', stage.settings, (node) =>
+  const { events } = await withNode(cluster.endpoints[0] ?? '', cluster.settings, (node) =>
     node.events(1),
   );
   expect(events[0]?.sequence).toBe(2);
@@ -187,10 +188,9 @@ test('a receipt tells how fast each replica was, and its trace spans all nodes',
 });
 
 test('bench --staleness finds no stale read where the levels overlap, and leaves no key', async () => {
-  const { code, stdout } = await kvctl(
-    stage.endpoints,
-    'bench --staleness --seconds 1 --prefix p/ -o json',
-  );
+  const { code, stdout } = await kvctl('bench --staleness --seconds 1 --prefix p/ -o json', {
+    endpoints: cluster.endpoints,
+  });
   expect(code).toBe(0);
   const { pairs } = JSON.parse(stdout) as Staleness;
   const mayBeStale = pairs.filter(({ overlaps }) => !overlaps);
@@ -206,19 +206,23 @@ test('bench --staleness finds no stale read where the levels overlap, and leaves
   expect(await kv.scan({ prefix: 'p/' })[Symbol.asyncIterator]().next()).toMatchObject({
     done: true,
   });
-  expect(await kvctl(stage.endpoints, 'bench --staleness --rate 5')).toMatchObject({ code: 2 });
+  expect(await kvctl('bench --staleness --rate 5', { endpoints: cluster.endpoints })).toMatchObject(
+    {
+      code: 2,
+    },
+  );
 });
 
 describe('while n3 is cut off', () => {
   beforeAll(() => {
-    stage.nodes[2].inject({ dropTo: ['n1', 'n2'], dropFrom: ['n1', 'n2'] });
-    for (const node of stage.nodes.slice(0, 2)) node.inject({ dropTo: ['n3'], dropFrom: ['n3'] });
+    cluster.node('n3').inject({ dropTo: ['n1', 'n2'], dropFrom: ['n1', 'n2'] });
+    for (const node of cluster.nodes.slice(0, 2)) node.inject({ dropTo: ['n3'], dropFrom: ['n3'] });
   });
 
   test('the very next look shows the cut, as one finding', async () => {
     await ui.call('stopProbe', {});
     // An open console shows its previous reports if a node is slow to answer. A new one has none.
-    await using fresh = await openConsole(stage.settings);
+    await using fresh = await openConsole(cluster.settings);
     const { verdict, findings, nodes } = await fresh.call('cluster', {});
     expect(verdict).toContain('2 of 3 replicas');
     expect(findings.filter(({ fails }) => fails)).toMatchObject([
@@ -261,7 +265,7 @@ describe('while n3 is cut off', () => {
 
   test('a write is refused also if only a replica that is behind answers the console', async () => {
     await put('hidden', 'theirs', { found: false }, 'QUORUM', 'n1');
-    const watch = new ClusterWatch(stage.settings);
+    const watch = new ClusterWatch(cluster.settings);
     const look = await watch.look();
     const nodes = look.nodes.map((node) =>
       node.id === 'n3' ? node : { ...node, report: undefined },
@@ -272,12 +276,17 @@ describe('while n3 is cut off', () => {
   });
 
   test('the probe finds stale reads at ONE, and counts what fails', async () => {
-    for (const { running } of stage.nodes) {
+    for (const node of cluster.nodes) {
       const isNoticed = async () =>
-        (await running.status()).peers.some(({ state }) => state !== 'connected');
+        (await node.status()).peers.some(({ state }) => state !== 'connected');
       await eventually('the cut is noticed', isNoticed);
     }
-    const probe = new StalenessProbe(stage.settings, await reportNodes(stage.settings), 'q/', 60);
+    const probe = new StalenessProbe(
+      cluster.settings,
+      await reportNodes(cluster.settings),
+      'q/',
+      60,
+    );
     const running = probe.run();
     const pair = (write: Consistency) => probe.result().pairs.find((each) => each.write === write);
     await expect.poll(() => pair('ONE')?.after.some(({ stale }) => stale > 0), PATIENT).toBe(true);

@@ -1,30 +1,30 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
-import { settingsFor } from '../../support/observed-cluster.js';
-import { SecureNodes } from '../../support/secure-nodes.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { settingsFor } from '../../support/unary-calls.js';
 import { openConsole, type ConsoleClient } from './console-client.js';
 
 const TARGET = { key: 'guarded', level: 'QUORUM', via: '' } as const;
 const PUT = { ...TARGET, seen: { found: false }, base64: 'eA==', ttl: '' };
 
-let nodes: SecureNodes;
+let cluster: InProcessCluster;
 let admin: ConsoleClient;
 let adminIdentity: string;
 
 const settingsWith = (identity: string) => ({
-  ...settingsFor(nodes.endpoints),
+  ...settingsFor(cluster.endpoints),
   identity: new IdentitySource(identity),
 });
 
 beforeAll(async () => {
-  nodes = await SecureNodes.start(1);
-  adminIdentity = await nodes.ca.identity('admin', 'operator');
+  cluster = await InProcessCluster.start(1, { tls: true });
+  adminIdentity = await cluster.ca.identity('admin', 'operator');
   admin = await openConsole(settingsWith(adminIdentity));
 });
 
 afterAll(async () => {
   await admin[Symbol.asyncDispose]();
-  await nodes[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 describe('a write is refused, and changes nothing,', () => {
@@ -132,7 +132,9 @@ test('only the console of the local cluster has faults and load', async () => {
 });
 
 test('the console can do only what the role of its identity allows', async () => {
-  await using reader = await openConsole(settingsWith(await nodes.ca.identity('reader', 'guest')));
+  await using reader = await openConsole(
+    settingsWith(await cluster.ca.identity('reader', 'guest')),
+  );
   expect((await reader.call('cluster', {})).partitions[0]).toMatchObject({ state: 'equal' });
   expect(await reader.call('get', TARGET)).not.toHaveProperty('traceId');
   expect(await reader.call('put', PUT)).toMatchObject({ failure: { code: 'FORBIDDEN' } });

@@ -1,17 +1,18 @@
 import { execFile } from 'node:child_process';
 import { once } from 'node:events';
 import { expect, onTestFinished, test } from 'vitest';
-import { kvctl, startStage } from '../../support/observed-cluster.js';
-import { eventually, KVCTL, ProcessCluster } from '../../support/processes.js';
-import { SecureNodes } from '../../support/secure-nodes.js';
+import { eventually } from '../../support/eventually.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctl, KVCTL } from '../../support/kvctl.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 test('ok-to-stop refuses during a one-way cut, and waits until it has healed', async () => {
-  await using stage = await startStage();
+  await using stage = await InProcessCluster.start(3, { inMemory: true });
   const ask = (words: string) =>
-    kvctl(stage.endpoints, `cluster ok-to-stop --timeout 20s ${words}`);
+    kvctl(`cluster ok-to-stop --timeout 20s ${words}`, { endpoints: stage.endpoints });
   expect((await ask('n9')).code).toBe(2);
   expect((await ask('n1 n2 --wait 1h')).code).toBe(4);
-  stage.nodes[1].inject({ dropTo: ['n3'] });
+  stage.node('n2').inject({ dropTo: ['n3'] });
   const refused = await ask('n1 --wait 100ms -o json');
   expect(refused.code).toBe(5);
   expect(JSON.parse(refused.stdout)).toMatchObject({ ok: false, answer: 'not-now', nodes: ['n1'] });
@@ -23,16 +24,16 @@ test('ok-to-stop refuses during a one-way cut, and waits until it has healed', a
   let notes = '';
   waiting.stderr?.on('data', (text: string) => (notes += text));
   await eventually('it says why it waits', () => notes.includes('has no two-way connection'));
-  stage.nodes[1].inject({ dropTo: [] });
+  stage.node('n2').inject({ dropTo: [] });
   expect(await exited).toEqual([0, null]);
 });
 
 test('a reader and a node itself may ask ok-to-stop', async () => {
-  await using nodes = await SecureNodes.start(3);
-  const reader = nodes.write('reader', await nodes.ca.identity('reader', 'hook'));
-  for (const identity of [reader, nodes.fileOf('n1')]) {
+  await using secure = await InProcessCluster.start(3, { tls: true });
+  const reader = secure.write('reader', await secure.ca.identity('reader', 'hook'));
+  for (const identity of [reader, secure.fileOf('n1')]) {
     const words = `--identity ${identity} cluster ok-to-stop n1 --wait 30s`;
-    expect(await kvctl(nodes.endpoints, words)).toMatchObject({
+    expect(await kvctl(words, { endpoints: secure.endpoints })).toMatchObject({
       code: 0,
       stdout: 'n1 can be stopped: all keys stay available at QUORUM.\n',
     });
@@ -40,18 +41,20 @@ test('a reader and a node itself may ask ok-to-stop', async () => {
 });
 
 test('prepare-stop works with the identity of the node, and not with that of a reader', async () => {
-  await using nodes = await SecureNodes.start(3);
-  const reader = nodes.write('reader', await nodes.ca.identity('reader', 'hook'));
+  await using secure = await InProcessCluster.start(3, { tls: true });
+  const reader = secure.write('reader', await secure.ca.identity('reader', 'hook'));
   const askAs = (identity: string) =>
-    kvctl(nodes.endpoints, `--identity ${identity} cluster prepare-stop ${nodes.endpoints[0]}`);
-  expect((await askAs(nodes.fileOf('n1'))).code).toBe(0);
+    kvctl(`--identity ${identity} cluster prepare-stop ${secure.endpoints[0]}`, {
+      endpoints: secure.endpoints,
+    });
+  expect((await askAs(secure.fileOf('n1'))).code).toBe(0);
   expect((await askAs(reader)).code).toBe(7);
 });
 
 test('prepare-stop holds back a second node, but not the shutdown of the whole cluster', async () => {
   await using cluster = await ProcessCluster.start(3);
   const ask = (words: string) =>
-    kvctl(cluster.endpoints, `cluster prepare-stop --timeout 20s ${words}`);
+    kvctl(`cluster prepare-stop --timeout 20s ${words}`, { endpoints: cluster.endpoints });
   expect((await ask('n9')).code).toBe(2);
   expect((await ask('n1')).stdout).toBe('n1 can be stopped: all keys stay available at QUORUM.\n');
   await cluster.node('n1').stop();
@@ -98,7 +101,7 @@ test('prepare-stop keeps asking a node that is slow to respond', async () => {
 
 test('a removal is previewed, and doctor and the log then report the layout and ignored settings', async () => {
   await using cluster = await ProcessCluster.start(3);
-  const run = (words: string) => kvctl(cluster.endpoints, `--timeout 20s ${words}`);
+  const run = (words: string) => kvctl(`--timeout 20s ${words}`, { endpoints: cluster.endpoints });
   await eventually('members can change', async () => (await run('cluster abort')).code === 0);
   expect((await run('cluster status')).stdout).toMatch(/LINEARIZABLE +any +100 % +100 % +100 %/);
   expect((await run('cluster remove n3')).stderr).toMatch(

@@ -25,7 +25,7 @@ import type {
   NodeStatusReport,
   PeerStatusReport,
 } from '../../../src/wire/messages/reports.js';
-import { startStage } from '../../support/observed-cluster.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
 
 type Edit = (report: NodeStatusReport) => Partial<NodeStatusReport>;
 
@@ -34,7 +34,7 @@ const DEFAULTS = { consistency: undefined, zone: undefined };
 let real: Look;
 
 beforeAll(async () => {
-  await using stage = await startStage();
+  await using stage = await InProcessCluster.start(3, { inMemory: true });
   real = await reportNodes(stage.settings);
 });
 

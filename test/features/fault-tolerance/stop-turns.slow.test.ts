@@ -1,27 +1,24 @@
 import { expect, test } from 'vitest';
 import { withNode } from '../../../cli/output/node-reports.js';
 import { waitForTurn } from '../../../cli/tolerance/prepare-stop.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
 import { STOP_INTENT_TTL_MS, StopAnnouncement } from '../../../src/node/stop-announcement.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
-import { startStage, type Stage } from '../../support/observed-cluster.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { InProcessCluster, type InProcessNode } from '../../support/in-process-cluster.js';
 
-type StageNode = Stage['nodes'][number];
-
-function prepareStop({ settings }: Stage, { running }: StageNode, waitMs: number) {
-  return withNode(running.endpoint, settings, (node) =>
+function prepareStop({ settings }: InProcessCluster, node: InProcessNode, waitMs: number) {
+  return withNode(node.endpoint, settings, (node) =>
     waitForTurn(node, { ...settings, output: 'json' }, waitMs),
   );
 }
 
 test('two nodes that both find it safe to stop take turns', async () => {
-  await using stage = await startStage();
-  const { settings } = stage;
-  const [n1, n2] = stage.nodes;
-  const claimants = new Set<StageNode>();
-  const granted: StageNode[] = [];
-  const ask = async (node: StageNode, client: UnaryClient): Promise<void> => {
+  await using cluster = await InProcessCluster.start(3, { inMemory: true });
+  const { settings } = cluster;
+  const [n1, n2] = [cluster.node('n1'), cluster.node('n2')];
+  const claimants = new Set<InProcessNode>();
+  const granted: InProcessNode[] = [];
+  const ask = async (node: InProcessNode, client: UnaryClient): Promise<void> => {
     // Neither announcement arrives until both callers have passed their first check.
     const announceStop: UnaryClient['announceStop'] = async (intent) => {
       if (intent === 'stopping') {
@@ -34,14 +31,14 @@ test('two nodes that both find it safe to stop take turns', async () => {
     granted.push(node);
   };
   const calls = [n1, n2].map((node) =>
-    withNode(node.running.endpoint, settings, (client) => ask(node, client)),
+    withNode(node.endpoint, settings, (client) => ask(node, client)),
   );
   await Promise.race(calls);
   const [first, second] = granted[0] === n1 ? [n1, n2] : [n2, n1];
-  await first.running.stop();
+  await first.stop();
   await eventually(
     'the second waits',
-    async () => (await second.running.status()).conditions?.stopIntent === 'waiting',
+    async () => (await second.status()).conditions?.stopIntent === 'waiting',
   );
   expect(granted).toHaveLength(1);
   await first.start();
@@ -49,13 +46,13 @@ test('two nodes that both find it safe to stop take turns', async () => {
 });
 
 test('a node that cannot finish its rebuild may stop, but its source may not', async () => {
-  await using stage = await startStage();
-  const [n1, n2, n3] = stage.nodes;
-  await Promise.all([n1.running.stop(), n3.running.stop()]);
-  n1.disk = memoryStoreOpener();
+  await using cluster = await InProcessCluster.start(3, { inMemory: true });
+  const [n1, n2, n3] = [cluster.node('n1'), cluster.node('n2'), cluster.node('n3')];
+  await Promise.all([n1.stop(), n3.stop()]);
+  n1.disk.wipe();
   await n1.start();
-  expect((await prepareStop(stage, n2, 0)).answer).toBe('not-now');
-  expect((await prepareStop(stage, n1, 0)).answer).toBe('yes');
+  expect((await prepareStop(cluster, n2, 0)).answer).toBe('not-now');
+  expect((await prepareStop(cluster, n1, 0)).answer).toBe('yes');
 });
 
 test('an announcement expires unless it is renewed', () => {

@@ -6,7 +6,7 @@ import { CaFolder } from '../../../cli/cert/ca-folder.js';
 import { loadConfig } from '../../../cli/serve/config.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { findOrigin } from '../../../src/node/origin.js';
-import { freePorts } from '../../support/processes.js';
+import { freePorts } from '../../support/ports.js';
 
 const folder = mkdtempSync(join(tmpdir(), 'quorate-origin-'));
 const configOf = (flags: object) =>

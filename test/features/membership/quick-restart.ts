@@ -5,8 +5,8 @@ import { findTakenPort, startNodeProcess } from '../../../cluster/node-process.j
 import { withClient } from '../../../cluster/node-view.js';
 import { withRecord, writeState } from '../../../cluster/state/state.js';
 import { existingState, type Workplace } from '../../../cluster/state/workplace.js';
+import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
-import { eventually } from '../../support/processes.js';
 
 const STANDBY = built('test/features/membership/standby.js');
 

@@ -18,19 +18,23 @@ import { v1 } from '../../../src/wire/messages/messages.js';
 import type { LoadStatus, NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { asIs, KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 import { days } from '../../support/identities.js';
-import { SecureNodes } from '../../support/secure-nodes.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctl } from '../../support/kvctl.js';
+import { settingsFor } from '../../support/unary-calls.js';
 import { startCollector } from './collector.js';
-import { kvctl, settingsFor, startStage, type Stage } from '../../support/observed-cluster.js';
 
 let collector: Awaited<ReturnType<typeof startCollector>>;
-let stage: Stage;
+let stage: InProcessCluster;
 let kv: Kv<string>;
 
 beforeAll(async () => {
   collector = await startCollector();
-  stage = await startStage({ otlpEndpoint: collector.url });
+  stage = await InProcessCluster.start(3, {
+    inMemory: true,
+    flags: { 'otlp-endpoint': collector.url },
+  });
   kv = await connect({
     endpoints: stage.endpoints,
     trace,
@@ -46,7 +50,7 @@ afterAll(async () => {
   collector[Symbol.dispose]();
 });
 
-const run = (words: string) => kvctl(stage.endpoints, `--timeout 30s ${words}`);
+const run = (words: string) => kvctl(`--timeout 30s ${words}`, { endpoints: stage.endpoints });
 const scrape = async () => (await askAll((node) => node.status())).map(metricsText).join('');
 const spansOf = async (id: string) =>
   (await askAll((node) => node.trace(id))).flatMap(({ spans }) => spans);
@@ -58,9 +62,9 @@ async function askAll<T>(ask: (node: UnaryClient) => Promise<T>): Promise<T[]> {
 }
 
 test('trace and slow lead to the replica whose sync a put waited for', async () => {
-  stage.nodes[2].syncMs = 400;
+  stage.node('n3').disk.syncMs = 400;
   const { code, stderr } = await run('trace put k v --consistency ALL --all-spans');
-  stage.nodes[2].syncMs = 0;
+  stage.node('n3').disk.syncMs = 0;
   expect(code).toBe(0);
   expect(Number(/sync +n3 +([\d.]+) ms/.exec(stderr)?.[1])).toBeGreaterThan(300);
   const id = /trace (\w{32})/.exec(stderr)?.[1];
@@ -196,7 +200,7 @@ test('doctor names a node that is over its memory setting', async () => {
 });
 
 test('a node among 100 has fewer than 2,000 series', async () => {
-  const report = await stage.nodes[0].running.status();
+  const report = await stage.node('n1').status();
   const series = metricsText(report)
     .split('\n')
     .filter((line) => /^\w/.test(line));
@@ -205,21 +209,25 @@ test('a node among 100 has fewer than 2,000 series', async () => {
 });
 
 test('doctor works for a reader, who may not probe, and names a certificate that ends', async () => {
-  await using nodes = await SecureNodes.start(1, { replication: 1 });
-  const identity = new IdentitySource(await nodes.ca.identity('reader', 'cron', days(-90, 2)));
-  const settings = { ...settingsFor(nodes.endpoints), identity };
+  await using cluster = await InProcessCluster.start(1, { tls: true, flags: { replication: 1 } });
+  const identity = new IdentitySource(await cluster.ca.identity('reader', 'cron', days(-90, 2)));
+  const settings = { ...settingsFor(cluster.endpoints), identity };
   const { notes, findings } = await diagnose(settings);
   expect(notes.join()).toContain('need the role admin');
   expect(findings.map(({ trouble }) => trouble)).toContain('certificate-ends');
   // The node has read the access record by now.
-  expect((await nodes.node().status()).load?.requests.filter(({ count }) => count > 0)).toEqual([]);
+  expect((await cluster.node().status()).load?.requests.filter(({ count }) => count > 0)).toEqual(
+    [],
+  );
   await expect(diagnose(settings, true)).rejects.toMatchObject({ code: 'FORBIDDEN' });
 });
 
 test('doctor exits with 5 and names the nodes that are down', async () => {
-  await using own = await startStage();
-  await Promise.all(own.nodes.slice(1).map(({ running }) => running.stop()));
-  const { code, stdout } = await kvctl(own.endpoints, '--timeout 30s doctor --quiet');
+  await using own = await InProcessCluster.start(3, { inMemory: true });
+  await Promise.all(own.nodes.slice(1).map((node) => node.stop()));
+  const { code, stdout } = await kvctl('--timeout 30s doctor --quiet', {
+    endpoints: own.endpoints,
+  });
   expect(stdout).toMatch(/^Requests at QUORUM fail: 1 of 3 replicas serves.\n {2}n2 does not run/);
   expect(code).toBe(5);
 });

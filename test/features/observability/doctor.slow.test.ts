@@ -3,61 +3,59 @@ import { join } from 'node:path';
 import { expect, test, vi } from 'vitest';
 import { diagnose } from '../../../cli/observe/doctor.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 import { TestCa } from '../../support/identities.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
-import { kvctl, settingsFor } from '../../support/observed-cluster.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctl } from '../../support/kvctl.js';
+import { askAs, settingsFor } from '../../support/unary-calls.js';
 
 const KEY = Buffer.from('key');
 
-async function troubles(nodes: SecureNodes): Promise<string[]> {
-  const identity = new IdentitySource(await nodes.ca.identity('admin', 'doctor'));
-  const { findings } = await diagnose({ ...settingsFor(nodes.endpoints.slice(0, 1)), identity });
+async function troubles(cluster: InProcessCluster): Promise<string[]> {
+  const identity = new IdentitySource(await cluster.ca.identity('admin', 'doctor'));
+  const { findings } = await diagnose({ ...settingsFor(cluster.endpoints.slice(0, 1)), identity });
   return findings.map(({ trouble, node }) => `${trouble} ${node}`);
 }
 
-async function put(nodes: SecureNodes, role = 'writer'): Promise<unknown> {
-  const identity = await nodes.ca.identity(role, 'app');
-  return askAs(identity, nodes.endpoints[0] as string, (client) => client.put(KEY, KEY));
+async function put(cluster: InProcessCluster, role = 'writer'): Promise<unknown> {
+  const identity = await cluster.ca.identity(role, 'app');
+  return askAs(identity, cluster.endpoints[0] as string, (client) => client.put(KEY, KEY));
 }
 
 test.each(['deleted', 'moved', 'replaced', 'cleared of its .log file'])(
   'a node whose folder was %s acknowledges no write, and doctor says why',
   async (how) => {
-    await using nodes = await SecureNodes.start(1);
-    const [data, away] = [join(nodes.folder, 'n1'), join(nodes.folder, 'away')];
-    await put(nodes);
+    await using cluster = await InProcessCluster.start(1, { tls: true });
+    const [data, away] = [join(cluster.folder, 'n1'), join(cluster.folder, 'away')];
+    await put(cluster);
     if (how === 'deleted') rmSync(data, { recursive: true });
     else if (how === 'moved' || how === 'replaced') renameSync(data, away);
     else for (const name of readdirSync(data)) if (name.endsWith('.log')) rmSync(join(data, name));
     if (how === 'replaced') cpSync(away, data, { recursive: true });
 
-    await expect(put(nodes)).rejects.toThrow();
-    expect(await troubles(nodes)).toContain('folder-gone n1');
-    expect(nodes.log.join()).toContain('disk.gone');
+    await expect(put(cluster)).rejects.toThrow();
+    expect(await troubles(cluster)).toContain('folder-gone n1');
+    expect(cluster.log.join()).toContain('disk.gone');
     expect(existsSync(data)).toBe(how !== 'deleted' && how !== 'moved');
 
     if (how !== 'moved') return;
     renameSync(away, data);
-    await eventually(
-      'it serves again',
-      async () => (await nodes.node().status()).state === 'serving',
-    );
-    await put(nodes);
+    await cluster.ready();
+    await put(cluster);
   },
 );
 
 test('doctor names dangerous flags, limits that differ, and a certificate of another CA', async () => {
-  await using nodes = await SecureNodes.start(3);
-  await nodes.restart('n2', {
+  await using cluster = await InProcessCluster.start(3, { tls: true });
+  await cluster.node('n2').start({
     'trust-folder': true,
     'unsafe-faults': true,
     'max-value-bytes': 9999,
   });
-  nodes.write('foreign', await (await TestCa.create()).identity('node', 'n3'));
-  await nodes.restart('n3', { identity: nodes.fileOf('foreign') });
+  cluster.write('foreign', await (await TestCa.create()).identity('node', 'n3'));
+  await cluster.node('n3').start({ identity: cluster.fileOf('foreign') });
 
-  const found = await troubles(nodes);
+  const found = await troubles(cluster);
   for (const trouble of [
     'trusts-folder n2',
     'unsafe-faults n2',
@@ -68,31 +66,32 @@ test('doctor names dangerous flags, limits that differ, and a certificate of ano
   expect(found).not.toContain('wrong-address n3');
 
   // Doctor advises this command.
-  const admin = nodes.write('admin', await nodes.ca.identity('admin', 'admin'));
-  const { stderr } = await kvctl(nodes.endpoints.slice(0, 1), `--identity ${admin} cert check`);
+  const admin = cluster.write('admin', await cluster.ca.identity('admin', 'admin'));
+  const { stderr } = await kvctl(`--identity ${admin} cert check`, {
+    endpoints: cluster.endpoints.slice(0, 1),
+  });
   expect(stderr).toMatch(/n3 cannot be reached: .* is not trusted/);
 });
 
 test('doctor names a role whose rate limit refuses calls', async () => {
-  await using nodes = await SecureNodes.start(1);
-  const admin = nodes.write('admin', await nodes.ca.identity('admin', 'admin'));
-  const set = await kvctl(
-    nodes.endpoints,
-    `--identity ${admin} role set slow --write k --per-second 1`,
-  );
+  await using cluster = await InProcessCluster.start(1, { tls: true });
+  const admin = cluster.write('admin', await cluster.ca.identity('admin', 'admin'));
+  const set = await kvctl(`--identity ${admin} role set slow --write k --per-second 1`, {
+    endpoints: cluster.endpoints,
+  });
   expect(set).toMatchObject({ code: 0 });
   await eventually('a put is refused', () =>
-    put(nodes, 'slow').then(
+    put(cluster, 'slow').then(
       () => false,
       () => true,
     ),
   );
-  expect(await troubles(nodes)).toContain('rate-limited n1');
+  expect(await troubles(cluster)).toContain('rate-limited n1');
 });
 
 test('a key that this process can read only through its group is not exposed', async () => {
-  await using nodes = await SecureNodes.start(1);
-  const file = nodes.write('mounted', await nodes.ca.identity('admin', 'mounted'));
+  await using cluster = await InProcessCluster.start(1, { tls: true });
+  const file = cluster.write('mounted', await cluster.ca.identity('admin', 'mounted'));
   const exposedAt = (mode: number) => {
     chmodSync(file, mode);
     return new IdentitySource(file).exposedFile();

@@ -6,14 +6,14 @@ import { verdictOf } from '../../../cli/observe/verdict.js';
 import { reportNodes } from '../../../cli/output/node-reports.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { REFUSED_COPY } from '../../../src/io/observations.js';
-import { startStage } from '../../support/observed-cluster.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
 
 let real: Look;
 let n1: Running, n2: Running, n3: Running;
 
 beforeAll(async () => {
-  await using stage = await startStage();
-  real = await reportNodes(stage.settings);
+  await using cluster = await InProcessCluster.start(3, { inMemory: true });
+  real = await reportNodes(cluster.settings);
   [n1, n2, n3] = real.nodes as [Running, Running, Running];
 });
 

@@ -3,15 +3,15 @@ import { findingsOf } from '../../../cli/observe/findings.js';
 import type { Look, Running } from '../../../cli/observe/look.js';
 import { reportNodes } from '../../../cli/output/node-reports.js';
 import type { PeerStatusReport } from '../../../src/wire/messages/reports.js';
-import { startStage } from '../../support/observed-cluster.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
 
 const IDS = Array.from({ length: 100 }, (_, at) => `n${100 + at}`);
 
 let real: Look;
 
 beforeAll(async () => {
-  await using stage = await startStage();
-  real = await reportNodes(stage.settings);
+  await using cluster = await InProcessCluster.start(3, { inMemory: true });
+  real = await reportNodes(cluster.settings);
 });
 
 /** What fails among 100 nodes with the status of a real one, of which `silent` gives none. */

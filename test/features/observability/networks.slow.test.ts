@@ -4,22 +4,22 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 
 import type { ClusterOverview } from '../../../cli/ui/api.js';
 import { KvError } from '../../../src/core/errors.js';
 import { connect } from '../../../src/index.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
 import { ObservedBackend } from '../../../src/observe/observed-backend.js';
 import { Forwarder } from '../../../src/wire/server/forwarder.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctl, type KvctlResult } from '../../support/kvctl.js';
+import { freePorts } from '../../support/ports.js';
+import { TcpProxy } from '../../support/tcp-proxy.js';
 import { runConsole } from '../../system/browser/browser.js';
-import { kvctl, startStage, type Stage } from '../../support/observed-cluster.js';
-import { freePorts } from '../../support/processes.js';
-import { startProxy } from './tcp-proxy.js';
 import { openTunnel } from './tunnel.js';
 
 const IDS = ['n1', 'n2', 'n3'];
-const SAFE = { unsafeFaults: false };
+const SAFE = { 'unsafe-faults': false };
 const POLL = { timeout: 60_000 };
 /** These depend on how busy the machine is, and on the heap that all nodes here share. */
 const BY_TIMING = /^(?:loop-blocked|disk-slow|disk-full|memory-low|memory-over)$/;
 
-type Run = (words: string) => ReturnType<typeof kvctl>;
+type Run = (words: string) => Promise<KvctlResult>;
 
 async function json<T>(run: Run, words: string): Promise<T> {
   const { code, stdout, stderr } = await run(`${words} -o json`);
@@ -44,12 +44,14 @@ async function consoleState(command: readonly string[]): Promise<ClusterOverview
 }
 
 describe('a healthy cluster', () => {
-  let stage: Stage;
-  beforeAll(async () => void (stage = await startStage(SAFE)));
-  afterAll(() => stage[Symbol.asyncDispose]());
+  let cluster: InProcessCluster;
+  beforeAll(
+    async () => void (cluster = await InProcessCluster.start(3, { inMemory: true, flags: SAFE })),
+  );
+  afterAll(() => cluster[Symbol.asyncDispose]());
 
   test('is seen whole through one tunnel, by every command', async () => {
-    using tunnel = await openTunnel(stage.endpoints);
+    using tunnel = await openTunnel(cluster.endpoints);
     const run = tunnel.kvctl;
     await json(run, 'put k v --consistency ALL');
     const serving = IDS.map((id) => ({ id, state: 'serving' }));
@@ -72,17 +74,20 @@ describe('a healthy cluster', () => {
   test('is healthy if its addresses never answer here, or lead to another cluster', async () => {
     const silent = createServer((socket) => socket.on('error', () => {}).resume());
     await once(silent.listen(0, '127.0.0.1'), 'listening');
-    await using other = await startStage({ cluster: 'other' });
+    await using other = await InProcessCluster.start(3, {
+      inMemory: true,
+      flags: { cluster: 'other' },
+    });
     const silentAt = `127.0.0.1:${(silent.address() as AddressInfo).port}`;
     for (const instead of [silentAt, other.endpoints[0] as string]) {
-      using tunnel = await openTunnel(stage.endpoints, { instead });
+      using tunnel = await openTunnel(cluster.endpoints, { instead });
       expect(await troubles(tunnel.kvctl)).toEqual([]);
     }
     silent.close();
   });
 
   test('behind a balancer, a command for one node reaches that node', async () => {
-    using tunnel = await openTunnel(stage.endpoints, { targets: stage.endpoints });
+    using tunnel = await openTunnel(cluster.endpoints, { targets: cluster.endpoints });
     for (const id of IDS) {
       const peers = IDS.filter((other) => other !== id);
       const rows = await json<{ peer: string }[]>(tunnel.kvctl, `repair --node ${id}`);
@@ -91,10 +96,10 @@ describe('a healthy cluster', () => {
   });
 
   test('behind a balancer, a node is shown at its own address', async () => {
-    using tunnel = await openTunnel(stage.endpoints);
+    using tunnel = await openTunnel(cluster.endpoints);
     for (const [at, words] of ['node status', 'node status n2'].entries()) {
       expect((await tunnel.kvctl(words)).stdout).toContain(
-        `${IDS[at]} at ${stage.endpoints[at]}, through ${tunnel.endpoint}\n`,
+        `${IDS[at]} at ${cluster.endpoints[at]}, through ${tunnel.endpoint}\n`,
       );
     }
   });
@@ -104,7 +109,7 @@ describe('a healthy cluster', () => {
     forward.mockImplementation(() => {
       throw new KvError('INCOMPATIBLE', 'as a release without this method answers');
     });
-    using tunnel = await openTunnel(stage.endpoints);
+    using tunnel = await openTunnel(cluster.endpoints);
     expect(await troubles(tunnel.kvctl)).toEqual([]);
     expect((await tunnel.kvctl('doctor')).stderr).toMatch(
       /n2 was not examined: .* n1 does reach it/,
@@ -119,69 +124,71 @@ describe('a healthy cluster', () => {
   });
 
   test('is seen whole from so far away that a status takes seconds', async () => {
-    using tunnel = await openTunnel(stage.endpoints);
-    tunnel.thereMs = tunnel.backMs = 800;
+    using tunnel = await openTunnel(cluster.endpoints);
+    tunnel.requestDelayMs = tunnel.responseDelayMs = 800;
     expect(await json(tunnel.kvctl, 'cluster status')).toHaveLength(3);
   });
 });
 
 test('through a tunnel, doctor names the node that the cluster has lost', async () => {
-  await using stage = await startStage(SAFE);
-  using tunnel = await openTunnel(stage.endpoints);
-  stage.nodes[2].inject({ dropTo: ['n1', 'n2'], dropFrom: ['n1', 'n2'] });
+  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: SAFE });
+  using tunnel = await openTunnel(cluster.endpoints);
+  cluster.node('n3').inject({ dropTo: ['n1', 'n2'], dropFrom: ['n1', 'n2'] });
   await expect.poll(() => troubles(tunnel.kvctl), POLL).toEqual(['link-cut n3']);
-  await stage.nodes[2].running.stop();
+  await cluster.node('n3').stop();
   await expect.poll(() => troubles(tunnel.kvctl), POLL).toEqual(['node-down n3']);
 });
 
 test('through a tunnel, a node that is down is no matter of endpoints, and is seen when it waits', async () => {
-  await using stage = await startStage(SAFE);
-  const [, n2, n3] = stage.nodes;
-  using tunnel = await openTunnel(stage.endpoints);
-  await Promise.all([n2.running.stop(), n3.running.stop()]);
+  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: SAFE });
+  const [n2, n3] = [cluster.node('n2'), cluster.node('n3')];
+  using tunnel = await openTunnel(cluster.endpoints);
+  await Promise.all([n2.stop(), n3.stop()]);
   const { stderr } = await tunnel.kvctl('node status n3');
   expect(stderr).toContain('as n1 sees it');
   expect(stderr).not.toContain('endpoints');
-  n3.disk = memoryStoreOpener();
+  n3.disk.wipe();
   await n3.start(SAFE);
   const stateOfN3 = async () => /^n3 .*/m.exec((await tunnel.kvctl('cluster status')).stdout)?.[0];
   await expect.poll(stateOfN3, POLL).toMatch(/ (waiting|refilling) /);
 });
 
 test('the reads by which the SDK tests a silent node are in no list of requests', async () => {
-  await using stage = await startStage(SAFE);
-  await using kv = await connect({ endpoints: stage.endpoints, timeoutMs: 60_000 });
+  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: SAFE });
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 60_000 });
   using execute = vi.spyOn(ObservedBackend.prototype, 'execute');
-  for (const node of stage.nodes) node.inject({ delayMs: 100 });
-  stage.nodes[0].inject({ dropTo: ['n2', 'n3'] });
+  for (const node of cluster.nodes) node.inject({ delayMs: 100 });
+  cluster.node('n1').inject({ dropTo: ['n2', 'n3'] });
   const hasProbed = () => execute.mock.calls.some(([{ kind }]) => kind === 'get');
   for (let i = 0; !hasProbed(); i++) await kv.put(`key ${i}`, '');
   await kv.put('last', '');
   const rows = await json<{ operation: string }[]>(
-    (words) => kvctl(stage.endpoints, words),
+    (words) => kvctl(words, { endpoints: cluster.endpoints }),
     'slow --limit 9999',
   );
   expect(new Set(rows.map(({ operation }) => operation))).toEqual(new Set(['put']));
 });
 
 test('doctor finds nothing in three regions, even if one direction takes all the time', async () => {
-  await using stage = await startStage(SAFE);
+  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: SAFE });
   const ports = await freePorts(3);
-  await Promise.all(stage.nodes.map(({ running }) => running.stop()));
-  for (const [at, node] of stage.nodes.entries()) {
+  await Promise.all(cluster.nodes.map((node) => node.stop()));
+  for (const [at, node] of cluster.nodes.entries()) {
     const port = ports[at] as number;
     await node.start({ ...SAFE, listen: { host: '127.0.0.1', port } });
-    const memberPort = Number(stage.endpoints[at]?.split(':')[1]);
-    const proxy = await startProxy([`127.0.0.1:${port}`], memberPort);
-    proxy[at === 0 ? 'thereMs' : 'backMs'] = 300;
+    const memberPort = Number(cluster.endpoints[at]?.split(':')[1]);
+    const proxy = await TcpProxy.start([`127.0.0.1:${port}`], memberPort);
+    proxy[at === 0 ? 'requestDelayMs' : 'responseDelayMs'] = 300;
     onTestFinished(() => proxy[Symbol.dispose]());
   }
-  for (const { running } of stage.nodes) {
+  for (const node of cluster.nodes) {
     const isFar = async () =>
-      (await running.status()).peers.map(
+      (await node.status()).peers.map(
         (peer) => peer.state === 'connected' && peer.roundTripMs > 250,
       );
     await expect.poll(isFar, POLL).toEqual([true, true]);
   }
-  expect(await troubles((words) => kvctl(stage.endpoints, words), ' --probe')).toEqual([]);
+  expect(
+    await troubles((words) => kvctl(words, { endpoints: cluster.endpoints }), ' --probe'),
+  ).toEqual([]);
 });

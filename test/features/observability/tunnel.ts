@@ -1,7 +1,12 @@
-import { execFile } from 'node:child_process';
+import { kvctl, KVCTL } from '../../support/kvctl.js';
 import { builtUrl } from '../../support/paths.js';
-import { freePorts, KVCTL } from '../../support/processes.js';
-import { startProxy } from './tcp-proxy.js';
+import { freePorts } from '../../support/ports.js';
+import { TcpProxy } from '../../support/tcp-proxy.js';
+
+interface TunnelOptions {
+  readonly targets?: readonly string[];
+  readonly instead?: string;
+}
 
 const portOf = (endpoint: string) => endpoint.split(':')[1];
 
@@ -11,22 +16,18 @@ const portOf = (endpoint: string) => endpoint.split(':')[1];
  */
 export async function openTunnel(
   members: readonly string[],
-  { targets = members.slice(0, 1), instead = '' } = {},
+  { targets = members.slice(0, 1), instead = '' }: TunnelOptions = {},
 ) {
-  const proxy = await startProxy(targets);
+  const proxy = await TcpProxy.start(targets);
   const INSTEAD = portOf(instead) ?? String(await freePorts(1));
   const variables = JSON.stringify({ UNREACHABLE: members.map(portOf).join(), INSTEAD });
-  const command = [
+  const nodeFlags = [
     `--import=data:text/javascript,Object.assign(process.env,${variables})`,
     `--import=${builtUrl('test/features/observability/outside.js')}`,
-    KVCTL,
-    `--endpoints=${proxy.endpoint}`,
   ];
-  const kvctl = (words: string) =>
-    new Promise<{ code: unknown; stdout: string; stderr: string }>((resolve) => {
-      execFile(process.execPath, [...command, ...words.split(' ')], (error, stdout, stderr) =>
-        resolve({ code: error?.code ?? 0, stdout, stderr }),
-      );
-    });
-  return Object.assign(proxy, { command, kvctl });
+  const endpoints = `--endpoints=${proxy.endpoint}`;
+  return Object.assign(proxy, {
+    command: [...nodeFlags, KVCTL, endpoints],
+    kvctl: (words: string) => kvctl(`${endpoints} ${words}`, { nodeFlags }),
+  });
 }

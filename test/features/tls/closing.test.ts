@@ -2,8 +2,8 @@ import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { TestCa } from '../../support/identities.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { builtUrl } from '../../support/paths.js';
-import { SecureNodes } from '../../support/secure-nodes.js';
 
 const urlOf = (file: string) => JSON.stringify(builtUrl(`src/${file}`));
 
@@ -20,12 +20,12 @@ const PROGRAM = `
     gc();
   }`;
 
-let nodes: SecureNodes;
-beforeAll(async () => void (nodes = await SecureNodes.start(1)));
-afterAll(() => nodes[Symbol.asyncDispose]());
+let cluster: InProcessCluster;
+beforeAll(async () => void (cluster = await InProcessCluster.start(1, { tls: true })));
+afterAll(() => cluster[Symbol.asyncDispose]());
 
 test.each([
-  ['the node has answered', 'n1', () => nodes.ca.identity('admin', 'a')],
+  ['the node has answered', 'n1', () => cluster.ca.identity('admin', 'a')],
   [
     'it has refused the node',
     'UNAUTHENTICATED',
@@ -34,10 +34,10 @@ test.each([
   [
     'the node has refused it',
     'UNAUTHENTICATED',
-    async () => (await TestCa.create()).identity('admin', 'a', { alsoTrusts: nodes.ca }),
+    async () => (await TestCa.create()).identity('admin', 'a', { alsoTrusts: cluster.ca }),
   ],
 ])('a program does not crash if it closes as soon as %s', async (_, result, identity) => {
-  const given = [nodes.node().endpoint, nodes.write('a', await identity())];
+  const given = [cluster.node().endpoint, cluster.write('a', await identity())];
   const flags = ['--expose-gc', '--input-type=module', '-e', PROGRAM];
   const { stdout } = await promisify(execFile)(process.execPath, [...flags, ...given]);
   expect(stdout).toBe(`${result}\n`.repeat(3));

@@ -4,7 +4,8 @@ import { serveMetrics } from '../../../cli/serve/metrics.js';
 import { reportWithoutIdentity, warnOfExposure } from '../../../src/node/exposure.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { days } from '../../support/identities.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { askAs } from '../../support/unary-calls.js';
 
 describe('a node', () => {
   test.each([
@@ -32,35 +33,37 @@ describe('a node', () => {
   );
 
   test('that once had an identity starts without one only with --insecure, each time', async () => {
-    await using nodes = await SecureNodes.start(1);
-    await expect(nodes.restart('n1', { identity: '' })).rejects.toThrow(
+    await using cluster = await InProcessCluster.start(1, { tls: true });
+    await expect(cluster.node().start({ identity: '' })).rejects.toThrow(
       'was started with one before',
     );
-    await nodes.restart('n1', { identity: '', insecure: true });
-    const { identity } = await askAs('', nodes.node().endpoint, (client) => client.status());
+    await cluster.node().start({ identity: '', insecure: true });
+    const { identity } = await askAs('', cluster.node().endpoint, (client) => client.status());
     expect(identity).toMatchObject({ tls: false, insecure: true });
-    await expect(nodes.restart('n1', { identity: '' })).rejects.toThrow(
+    await expect(cluster.node().start({ identity: '' })).rejects.toThrow(
       'was started with one before',
     );
   });
 
   test('does not start with an identity that is not its own, or has expired', async () => {
-    await using nodes = await SecureNodes.start(1);
+    await using cluster = await InProcessCluster.start(1, { tls: true });
     const start = async (identity: Promise<string>) =>
-      nodes.restart('n1', { identity: await identity });
-    await expect(start(nodes.ca.identity('node', 'n2'))).rejects.toThrow('belongs to node n2');
-    await expect(start(nodes.ca.identity('admin', 'n1'))).rejects.toThrow('has the role admin');
-    await expect(start(nodes.ca.identity('node', 'n1', days(-2, -1)))).rejects.toThrow('ended at');
-    await expect(nodes.restart('n1', { cluster: 'other' })).rejects.toThrow('n1 of cluster other');
+      cluster.node().start({ identity: await identity });
+    await expect(start(cluster.ca.identity('node', 'n2'))).rejects.toThrow('belongs to node n2');
+    await expect(start(cluster.ca.identity('admin', 'n1'))).rejects.toThrow('has the role admin');
+    await expect(start(cluster.ca.identity('node', 'n1', days(-2, -1)))).rejects.toThrow(
+      'ended at',
+    );
+    await expect(cluster.node().start({ cluster: 'other' })).rejects.toThrow('n1 of cluster other');
   });
 
   test('with --insecure says so in log, status and metrics, and counts clients without TLS', async () => {
-    await using nodes = await SecureNodes.start(1, { insecure: true });
-    const report = await askAs('', nodes.node().endpoint, (client) => client.status());
+    await using cluster = await InProcessCluster.start(1, { tls: true, flags: { insecure: true } });
+    const report = await askAs('', cluster.node().endpoint, (client) => client.status());
     expect(identityNotes([{ id: 'n1', report }], 0).join()).toContain(
       'without TLS: 1 from 127.0.0.1',
     );
-    expect(nodes.log.join()).toContain('started with --insecure');
+    expect(cluster.log.join()).toContain('started with --insecure');
     const metrics = await serveMetrics(0, () => Promise.resolve(report));
     const text = await (await fetch(`http://127.0.0.1:${metrics.port}/metrics`)).text();
     metrics.close();

@@ -1,17 +1,20 @@
 import { expect, test } from 'vitest';
 import { parseIdentity, problemOf } from '../../../src/wire/tls/identity.js';
 import { days, TestCa } from '../../support/identities.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { askAs } from '../../support/unary-calls.js';
 
 test('identities of different intermediate CAs accept each other while their chain is valid', async () => {
   const root = await TestCa.ofCompany();
-  await using nodes = await SecureNodes.start(1);
+  await using cluster = await InProcessCluster.start(1, { tls: true });
   const forNodes = await TestCa.ofCompany(root, days(-100, 5));
-  nodes.write('n1', await forNodes.identity('node', 'n1'));
-  await nodes.restart('n1');
+  cluster.write('n1', await forNodes.identity('node', 'n1'));
+  await cluster.node().start();
   const statusAs = async (ca: TestCa) =>
-    askAs(await ca.identity('writer', 'shop', { alsoTrusts: root }), nodes.node().endpoint, (n1) =>
-      n1.status(),
+    askAs(
+      await ca.identity('writer', 'shop', { alsoTrusts: root }),
+      cluster.node().endpoint,
+      (n1) => n1.status(),
     );
 
   const { identity } = await statusAs(await TestCa.ofCompany(await TestCa.ofCompany(root)));

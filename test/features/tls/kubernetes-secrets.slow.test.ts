@@ -6,7 +6,7 @@ import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import type { KubernetesSecret } from '../../../cli/cert/kubernetes.js';
 import { parseIdentity } from '../../../src/wire/tls/identity.js';
-import { KVCTL } from '../../support/processes.js';
+import { KVCTL } from '../../support/kvctl.js';
 
 const cwd = mkdtempSync(join(tmpdir(), 'quorate-secrets-'));
 const MEMBERS =

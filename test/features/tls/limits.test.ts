@@ -3,23 +3,24 @@ import { connect as connectHttp2, constants, type ClientHttp2Session } from 'nod
 import { Duplex } from 'node:stream';
 import { describe, expect, test } from 'vitest';
 import { connect } from '../../../src/index.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { askAs } from '../../support/unary-calls.js';
 import { openTcp, openTls, verdictOn } from './raw-sockets.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
 
-async function connectAs(nodes: SecureNodes, name: string) {
-  const identity = await nodes.ca.identity('writer', name);
+async function connectAs(cluster: InProcessCluster, name: string) {
+  const identity = await cluster.ca.identity('writer', name);
   return connect({
-    endpoints: nodes.endpoints,
+    endpoints: cluster.endpoints,
     identity,
     timeoutMs: 30_000,
     connectTimeoutMs: 30_000,
   });
 }
 
-async function openHttp2(nodes: SecureNodes): Promise<ClientHttp2Session> {
-  const { endpoint } = nodes.node();
-  const pem = await nodes.ca.identity('writer', 'raw');
+async function openHttp2(cluster: InProcessCluster): Promise<ClientHttp2Session> {
+  const { endpoint } = cluster.node();
+  const pem = await cluster.ca.identity('writer', 'raw');
   const session = connectHttp2(`https://${endpoint}`, {
     createConnection: () => openTls(endpoint, pem),
   });
@@ -29,45 +30,47 @@ async function openHttp2(nodes: SecureNodes): Promise<ClientHttp2Session> {
 
 describe('a node serves honest clients while it', () => {
   test('closes all but 64 of 300 sockets that are silent or stall in the handshake', async () => {
-    await using nodes = await SecureNodes.start(1, {}, { proveWithinMs: 600_000 });
-    const sockets = Array.from({ length: 300 }, () => openTcp(nodes.node().endpoint).resume());
+    await using cluster = await InProcessCluster.start(1, {
+      tls: true,
+      limits: { proveWithinMs: 600_000 },
+    });
+    const sockets = Array.from({ length: 300 }, () => openTcp(cluster.node().endpoint).resume());
     for (const socket of sockets.slice(-10)) socket.write(Buffer.of(0x16, 3, 1));
     await eventually('64 are left', () => sockets.filter(({ closed }) => !closed).length === 64);
-    await using kv = await connectAs(nodes, 'shop');
+    await using kv = await connectAs(cluster, 'shop');
     await kv.put('key', 'value');
     expect(await kv.get('key')).toBe('value');
-    expect(nodes.log.filter((line) => line.includes('"refused"')).length).toBeLessThan(10);
+    expect(cluster.log.filter((line) => line.includes('"refused"')).length).toBeLessThan(10);
   });
 
   test('refuses connections beyond those for one name and for all clients, but admits nodes', async () => {
-    await using nodes = await SecureNodes.start(1, {}, { clients: 4 });
-    const { endpoint } = nodes.node();
+    await using cluster = await InProcessCluster.start(1, { tls: true, limits: { clients: 4 } });
+    const { endpoint } = cluster.node();
     const another = async (name: string, role = 'writer') =>
-      askAs(await nodes.ca.identity(role, name), endpoint, (client) => client.describe());
-    await using kv = await connectAs(nodes, 'shop');
-    await using second = await connectAs(nodes, 'shop');
+      askAs(await cluster.ca.identity(role, name), endpoint, (client) => client.describe());
+    await using kv = await connectAs(cluster, 'shop');
+    await using second = await connectAs(cluster, 'shop');
     await expect(another('shop')).rejects.toMatchObject({
       code: 'OVERLOADED',
       message: 'n1 is full: shop has 2 connections, the limit for one name',
     });
-    await using third = await connectAs(nodes, 'till');
-    await using fourth = await connectAs(nodes, 'till');
+    await using third = await connectAs(cluster, 'till');
+    await using fourth = await connectAs(cluster, 'till');
     await expect(another('late')).rejects.toThrow('clients have 4 connections');
     expect(await another('n2', 'node')).toMatchObject({ nodeId: 'n1' });
     for (const each of [kv, third, fourth]) await each.put('key', 'value');
     await second.close();
-    await using late = await connectAs(nodes, 'late');
+    await using late = await connectAs(cluster, 'late');
     expect(await late.get('key')).toBe('value');
   });
 
   test('tells a client for whose handshake it has no room to come back later', async () => {
-    await using nodes = await SecureNodes.start(
-      1,
-      {},
-      { strangersPerAddress: 1, proveWithinMs: 600_000 },
-    );
-    await using kv = await connectAs(nodes, 'shop');
-    const { endpoint } = nodes.node();
+    await using cluster = await InProcessCluster.start(1, {
+      tls: true,
+      limits: { strangersPerAddress: 1, proveWithinMs: 600_000 },
+    });
+    await using kv = await connectAs(cluster, 'shop');
+    const { endpoint } = cluster.node();
     // The node answers this greeting, but the answer is not passed on, so the handshake stalls.
     const stalled = openTcp(endpoint);
     const socket = new Duplex({
@@ -77,23 +80,23 @@ describe('a node serves honest clients while it', () => {
     openTls(endpoint, undefined, { socket });
     await once(stalled, 'data');
     await expect(
-      askAs(nodes.fileOf('n1'), endpoint, (client) => client.describe()),
+      askAs(cluster.fileOf('n1'), endpoint, (client) => client.describe()),
     ).rejects.toMatchObject({ code: 'OVERLOADED' });
     expect(await kv.get('key')).toBeUndefined();
   });
 
   test('closes a connection that has no stream', async () => {
-    await using nodes = await SecureNodes.start(1, {}, { idleMs: 300 });
-    await using kv = await connectAs(nodes, 'shop');
-    const session = await openHttp2(nodes);
+    await using cluster = await InProcessCluster.start(1, { tls: true, limits: { idleMs: 300 } });
+    await using kv = await connectAs(cluster, 'shop');
+    const session = await openHttp2(cluster);
     await eventually('it is closed', () => session.destroyed);
     expect(await kv.get('key')).toBeUndefined();
   });
 
   test('ends a connection that keeps cancelling streams', async () => {
-    await using nodes = await SecureNodes.start(1);
-    await using kv = await connectAs(nodes, 'shop');
-    const session = await openHttp2(nodes);
+    await using cluster = await InProcessCluster.start(1, { tls: true });
+    await using kv = await connectAs(cluster, 'shop');
+    const session = await openHttp2(cluster);
     const headers = {
       ':method': 'POST',
       ':path': '/quorate.v1.Kv/Get',
@@ -113,9 +116,9 @@ describe('a node serves honest clients while it', () => {
   });
 
   test('is sent what is neither TLS nor gRPC, and connections are reset at every step', async () => {
-    await using nodes = await SecureNodes.start(1);
-    const { endpoint } = nodes.node();
-    const pem = await nodes.ca.identity('writer', 'raw');
+    await using cluster = await InProcessCluster.start(1, { tls: true });
+    const { endpoint } = cluster.node();
+    const pem = await cluster.ca.identity('writer', 'raw');
     expect(await verdictOn(openTcp(endpoint).end('GET / HTTP/1.1\r\n\r\n'))).toContain('only TLS');
     const sockets = [
       openTcp(endpoint).end(),
@@ -131,11 +134,11 @@ describe('a node serves honest clients while it', () => {
       );
     }
     await eventually('all are closed', () => sockets.every((socket) => socket.resume().closed));
-    await using kv = await connectAs(nodes, 'shop');
+    await using kv = await connectAs(cluster, 'shop');
     expect(await kv.get('key')).toBeUndefined();
     await eventually(
       'none is still counted',
-      async () => !JSON.stringify((await nodes.node().status()).identity).includes('raw'),
+      async () => !JSON.stringify((await cluster.node().status()).identity).includes('raw'),
     );
   });
 });

@@ -1,5 +1,5 @@
 import type { Kv } from '../../../src/index.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 
 /** Writes, reads back and counts without a pause, until it is disposed. Then it closes `kv`. */
 export class Load implements AsyncDisposable {

@@ -10,10 +10,11 @@ import { systemTimers } from '../../../src/io/ports/timers.js';
 import { PeerLink, type PeerLinkState } from '../../../src/wire/links/peer-link.js';
 import { dial } from '../../../src/wire/tls/dial.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 import { days, TestCa, type IdentityOptions } from '../../support/identities.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { askAs } from '../../support/unary-calls.js';
 import { listening, openTcp, openTls, verdictOn } from './raw-sockets.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
 
 const ADMITTED = ['admitted', 'admitted', 'admitted'];
 
@@ -21,18 +22,18 @@ describe.each([
   ['only TLS', false],
   ['TLS and plain connections', true],
 ])('in a cluster that accepts %s', (_, insecure) => {
-  let nodes: SecureNodes;
+  let cluster: InProcessCluster;
   let n1: string;
 
   beforeAll(async () => {
-    nodes = await SecureNodes.start(3, { insecure });
-    n1 = nodes.node().endpoint;
+    cluster = await InProcessCluster.start(3, { tls: true, flags: { insecure } });
+    n1 = cluster.node().endpoint;
   });
-  afterAll(() => nodes[Symbol.asyncDispose]());
+  afterAll(() => cluster[Symbol.asyncDispose]());
 
   /** Opens a channel between nodes, and greets as n2. */
   async function asPeer(identity: string, address = n1): Promise<string> {
-    const facts = await askAs(nodes.fileOf('n1'), n1, (client) => client.describe());
+    const facts = await askAs(cluster.fileOf('n1'), n1, (client) => client.describe());
     const { kind, reason } = await new Promise<PeerLinkState>((resolve) => {
       const link = new PeerLink({
         nodeId: 'n1',
@@ -62,12 +63,12 @@ describe.each([
   }
 
   test('a valid identity is admitted in all three ways, and its write reaches all replicas', async () => {
-    expect(await allWays(nodes.fileOf('n2'))).toEqual(ADMITTED);
-    const identity = `members: n1=${n1}/a\n${await nodes.ca.identity('writer', 'shop')}`;
+    expect(await allWays(cluster.fileOf('n2'))).toEqual(ADMITTED);
+    const identity = `members: n1=${n1}/a\n${await cluster.ca.identity('writer', 'shop')}`;
     await using kv = await connect({ identity, consistency: 'ALL', timeoutMs: 30_000 });
     await kv.put('large', 'x'.repeat(1_000_000));
     expect(await kv.get('large')).toHaveLength(1_000_000);
-    expect(nodes.log.join('\n')).toContain('"audit":"connected","who":"writer/shop"');
+    expect(cluster.log.join('\n')).toContain('"audit":"connected","who":"writer/shop"');
   });
 
   test(`a client without TLS is ${insecure ? 'admitted' : 'told to give an identity'}`, async () => {
@@ -85,13 +86,13 @@ describe.each([
     ['is not valid yet', days(1, 2), 'n1 refused: .* not valid before .*Z, and it is .*Z now'],
     ['is of another cluster', { uris: ['quorate://other/node/n2'] }, 'cluster test, not to other'],
   ])('a certificate that %s is refused with the reason', async (_what, options, why) => {
-    expect(await allWays(await nodes.ca.identity('node', 'n2', options))).toEqual(refused(why));
+    expect(await allWays(await cluster.ca.identity('node', 'n2', options))).toEqual(refused(why));
   });
 
   test('a certificate of another CA is refused, whether it has expired or not', async () => {
     const other = await TestCa.create();
     const signed = (options: IdentityOptions) =>
-      other.identity('node', 'n2', { alsoTrusts: nodes.ca, ...options });
+      other.identity('node', 'n2', { alsoTrusts: cluster.ca, ...options });
     expect(await allWays(await signed({}))).toEqual(refused('n1 refused: .* not signed by'));
     expect(await allWays(await signed(days(-2, -1)))).toEqual(refused('n1 refused: '));
   });
@@ -103,33 +104,37 @@ describe.each([
     ['a URI with a comma', ['x://y, URI:quorate://test/admin/a'], 'exactly one URI'],
     ['the URI of another cluster', ['quorate://other/admin/a'], 'cluster other, not to test'],
   ])('a certificate with %s never reaches HTTP/2', async (_what, uris, why) => {
-    expect(await verdictOn(openTls(n1, await nodes.ca.identity('admin', 'a', { uris })))).toContain(
-      why,
-    );
+    expect(
+      await verdictOn(openTls(n1, await cluster.ca.identity('admin', 'a', { uris }))),
+    ).toContain(why);
   });
 
   test('TLS without a certificate never reaches HTTP/2, and neither does TLS 1.2', async () => {
     expect(await verdictOn(openTls(n1))).toBe('n1 refused: no certificate was presented');
-    const old = openTls(n1, await nodes.ca.identity('admin', 'a'), { maxVersion: 'TLSv1.2' });
+    const old = openTls(n1, await cluster.ca.identity('admin', 'a'), { maxVersion: 'TLSv1.2' });
     await expect(verdictOn(old)).rejects.toThrow('protocol version');
   });
 
   test('an earlier session does not stand in for a certificate that has expired', async () => {
-    const first = openTls(n1, await nodes.ca.identity('admin', 'a')).resume();
+    const first = openTls(n1, await cluster.ca.identity('admin', 'a')).resume();
     const [session] = (await once(first, 'session')) as [Buffer];
-    const second = openTls(n1, await nodes.ca.identity('admin', 'a', days(-2, -1)), { session });
+    const second = openTls(n1, await cluster.ca.identity('admin', 'a', days(-2, -1)), { session });
     expect(await verdictOn(second)).toContain('ended at');
     first.destroy();
   });
 
   test.each([
-    ["a client's certificate", () => nodes.ca.identity('admin', 'n1'), 'not issued for this side'],
+    [
+      "a client's certificate",
+      () => cluster.ca.identity('admin', 'n1'),
+      'not issued for this side',
+    ],
     [
       "a server's certificate of another role",
-      () => nodes.ca.identity('admin', 'n1', { hosts: ['n1'] }),
+      () => cluster.ca.identity('admin', 'n1', { hosts: ['n1'] }),
       'role admin, not node',
     ],
-    ['an expired certificate', () => nodes.ca.identity('node', 'n1', days(-2, -1)), 'ended at'],
+    ['an expired certificate', () => cluster.ca.identity('node', 'n1', days(-2, -1)), 'ended at'],
     [
       'a certificate of another CA',
       async () => (await TestCa.create()).identity('node', 'n1'),
@@ -139,7 +144,7 @@ describe.each([
     const pem = await make();
     const heard = new Heard();
     using server = await listening(createTlsServer({ key: pem, cert: pem }, heard.from));
-    expect(await allWays(nodes.fileOf('n2'), server.endpoint)).toEqual(
+    expect(await allWays(cluster.fileOf('n2'), server.endpoint)).toEqual(
       refused(`not trusted: .*${why}`),
     );
     expect(heard.text).toBe('');
@@ -152,16 +157,18 @@ describe.each([
     using resetting = await listening(
       createServer((tcp) => heard.from(tcp).once('data', () => tcp.resetAndDestroy())),
     );
-    expect(await allWays(nodes.fileOf('n2'), plain.endpoint)).toEqual(
+    expect(await allWays(cluster.fileOf('n2'), plain.endpoint)).toEqual(
       refused('answers without TLS'),
     );
-    expect(await allWays(nodes.fileOf('n2'), resetting.endpoint, 200)).not.toContain('admitted');
+    expect(await allWays(cluster.fileOf('n2'), resetting.endpoint, 200)).not.toContain('admitted');
     expect(heard.text).not.toBe('');
     expect(heard.text).not.toContain('HTTP/2');
   });
 
   test('a handshake does not count if its CA has lost trust meanwhile', async () => {
-    const identity = new IdentitySource(nodes.write('a', await nodes.ca.identity('admin', 'a')));
+    const identity = new IdentitySource(
+      cluster.write('a', await cluster.ca.identity('admin', 'a')),
+    );
     const next = await (await TestCa.create()).identity('admin', 'a');
     const tcp = openTcp(n1);
     await once(tcp, 'connect');
@@ -174,20 +181,20 @@ describe.each([
         () => Promise.reject(new Error('unused')),
       ),
     );
-    nodes.write('a', next);
+    cluster.write('a', next);
     identity.refresh();
     expect(await dialled).toContain('replaced during the handshake');
     tcp.destroy();
   });
 
   test('a node refuses n2 where it wants n3', async () => {
-    const pem = await nodes.ca.identity('node', 'n2');
-    const n3 = nodes.node('n3');
+    const pem = await cluster.ca.identity('node', 'n2');
+    const n3 = cluster.node('n3');
     await n3.stop();
     const server = createTlsServer({ key: pem, cert: pem }, new Heard().from);
     server.listen(Number(n3.endpoint.split(':')[1]), '127.0.0.1');
     const seen = async () =>
-      (await nodes.node().status()).peers.find(({ nodeId }) => nodeId === 'n3');
+      (await cluster.node().status()).peers.find(({ nodeId }) => nodeId === 'n3');
     await eventually('n1 refuses', async () => (await seen())?.state === 'refused');
     expect((await seen())?.reason).toContain('it is node n2, not n3');
     server.close();

@@ -8,7 +8,9 @@ import { CaFolder } from '../../../cli/cert/ca-folder.js';
 import { loadConfig } from '../../../cli/serve/config.js';
 import { runNode, type RunningNode } from '../../../src/node/run-node.js';
 import { parseIdentity } from '../../../src/wire/tls/identity.js';
-import { eventually, freePorts, KVCTL } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { freePorts } from '../../support/ports.js';
 
 // The tests tell one story, on one folder.
 const cwd = mkdtempSync(join(tmpdir(), 'quorate-renewal-'));

@@ -3,26 +3,26 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { identityNotes } from '../../../cli/cert/identity-notes.js';
 import { serveMetrics } from '../../../cli/serve/metrics.js';
 import { connect } from '../../../src/index.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 import { days, TestCa, type IdentityOptions } from '../../support/identities.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { askAs } from '../../support/unary-calls.js';
 import { Load } from './load.js';
 import { openTls, verdictOn } from './raw-sockets.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
 
 describe('three nodes under load', () => {
-  let nodes: SecureNodes;
+  let cluster: InProcessCluster;
   let load: Load;
 
   beforeAll(async () => {
-    nodes = await SecureNodes.start(
-      3,
-      {},
-      { lookMs: 25, retireWithinMs: 300, retireGraceMs: 500, recheckMs: 1_000 },
-    );
-    const identity = nodes.write('shop', await nodes.ca.identity('writer', 'shop'));
+    cluster = await InProcessCluster.start(3, {
+      tls: true,
+      limits: { lookMs: 25, retireWithinMs: 300, retireGraceMs: 500, recheckMs: 1_000 },
+    });
+    const identity = cluster.write('shop', await cluster.ca.identity('writer', 'shop'));
     load = new Load(
       await connect({
-        endpoints: nodes.endpoints,
+        endpoints: cluster.endpoints,
         identity,
         timeoutMs: 30_000,
         connectTimeoutMs: 30_000,
@@ -34,63 +34,66 @@ describe('three nodes under load', () => {
 
   afterAll(async () => {
     await load[Symbol.asyncDispose]();
-    await nodes[Symbol.asyncDispose]();
+    await cluster[Symbol.asyncDispose]();
   });
 
   const notesOf = async (id: string) =>
-    identityNotes([{ id, report: await nodes.node(id).status() }], Date.now()).join('\n');
+    identityNotes([{ id, report: await cluster.node(id).status() }], Date.now()).join('\n');
   const health = (service: '' | 'quorate.v1.identity') =>
-    askAs(nodes.fileOf('n3'), nodes.node().endpoint, (client) => client.health(service));
+    askAs(cluster.fileOf('n3'), cluster.node().endpoint, (client) => client.health(service));
 
   async function allSay(notes: string): Promise<void> {
-    for (const id of nodes.ids)
+    for (const { id } of cluster.nodes)
       await eventually(`${id} says: ${notes}`, async () => (await notesOf(id)) === notes);
   }
 
   async function metrics(): Promise<string> {
-    const server = await serveMetrics(0, () => nodes.node().status());
+    const server = await serveMetrics(0, () => cluster.node().status());
     const text = await (await fetch(`http://127.0.0.1:${server.port}/metrics`)).text();
     server.close();
     return text;
   }
 
   async function renewAll(ca: TestCa, options: IdentityOptions = {}): Promise<void> {
-    const taken = () => nodes.log.filter((line) => line.includes('took a new identity')).length;
+    const taken = () => cluster.log.filter((line) => line.includes('took a new identity')).length;
     const before = taken();
-    nodes.write('shop', await ca.identity('writer', 'shop', options));
-    for (const id of nodes.ids) nodes.write(id, await ca.identity('node', id, options));
+    cluster.write('shop', await ca.identity('writer', 'shop', options));
+    for (const { id } of cluster.nodes) cluster.write(id, await ca.identity('node', id, options));
     await eventually('all nodes take their files', () => taken() === before + 3);
     await load.goesOn();
   }
 
   test('keep their identity while the file is half-written, wrong or missing, and say so', async () => {
-    const good = readFileSync(nodes.fileOf('n1'), 'utf8');
+    const good = readFileSync(cluster.fileOf('n1'), 'utf8');
     await eventually('n1 is healthy', async () => (await health('')) === 'SERVING');
     for (const [text, why] of [
       [good.slice(0, 500), 'incomplete'],
-      [await nodes.ca.identity('node', 'n2'), 'belongs to node n2'],
-      [await nodes.ca.identity('admin', 'n1'), 'belongs to client n1'],
-      [await nodes.ca.identity('node', 'n1', days(-2, -1)), 'ended at'],
-      [await nodes.ca.identity('node', 'n1', { hosts: [] }), 'both server and client'],
+      [await cluster.ca.identity('node', 'n2'), 'belongs to node n2'],
+      [await cluster.ca.identity('admin', 'n1'), 'belongs to client n1'],
+      [await cluster.ca.identity('node', 'n1', days(-2, -1)), 'ended at'],
+      [await cluster.ca.identity('node', 'n1', { hosts: [] }), 'both server and client'],
       [undefined, 'no such file'],
     ] as const) {
-      if (text === undefined) rmSync(nodes.fileOf('n1'));
-      else nodes.write('n1', text);
+      if (text === undefined) rmSync(cluster.fileOf('n1'));
+      else cluster.write('n1', text);
       await eventually(why, async () => (await notesOf('n1')).includes(why));
       expect(await health('')).toBe('SERVING');
     }
     expect(await metrics()).toMatch(/^quorate_identity_stale\S* 1$/m);
-    nodes.write('n1', good);
+    cluster.write('n1', good);
     await allSay('');
-    expect(nodes.log.join()).not.toContain(good.split('\n')[2]);
+    expect(cluster.log.join()).not.toContain(good.split('\n')[2]);
     expect(load.failures).toEqual([]);
   });
 
   test('each warn about certificates of peers and clients that end soon, until they are renewed', async () => {
-    nodes.write('n2', await nodes.ca.identity('node', 'n2', days(-90, 12)));
-    const identity = nodes.write('till', await nodes.ca.identity('reader', 'till', days(-90, 9)));
+    cluster.write('n2', await cluster.ca.identity('node', 'n2', days(-90, 12)));
+    const identity = cluster.write(
+      'till',
+      await cluster.ca.identity('reader', 'till', days(-90, 9)),
+    );
     await using till = await connect({
-      endpoints: nodes.endpoints,
+      endpoints: cluster.endpoints,
       identity,
       connectTimeoutMs: 30_000,
     });
@@ -105,10 +108,10 @@ describe('three nodes under load', () => {
     expect(await metrics()).toMatch(
       /^quorate_certificate_ends_seconds\S*name="ca",role="ca"\S* \d{10}$/m,
     );
-    expect(nodes.log.join('\n')).toContain('the certificate of n2 is valid only until');
+    expect(cluster.log.join('\n')).toContain('the certificate of n2 is valid only until');
 
-    nodes.write('n2', await nodes.ca.identity('node', 'n2'));
-    nodes.write('till', await nodes.ca.identity('reader', 'till'));
+    cluster.write('n2', await cluster.ca.identity('node', 'n2'));
+    cluster.write('till', await cluster.ca.identity('reader', 'till'));
     await allSay('');
     expect(await till.get('load/1', { timeoutMs: 30_000 })).toBeDefined();
     await eventually(
@@ -120,17 +123,17 @@ describe('three nodes under load', () => {
 
   test('move to a new CA without a failed request, and disconnect what the old one has signed', async () => {
     const next = await TestCa.create();
-    const identity = nodes.write(
+    const identity = cluster.write(
       'late',
-      await nodes.ca.identity('reader', 'late', { alsoTrusts: next }),
+      await cluster.ca.identity('reader', 'late', { alsoTrusts: next }),
     );
     await using late = await connect({
-      endpoints: nodes.endpoints,
+      endpoints: cluster.endpoints,
       identity,
       connectTimeoutMs: 30_000,
     });
-    await renewAll(nodes.ca, { alsoTrusts: next });
-    await renewAll(next, { alsoTrusts: nodes.ca });
+    await renewAll(cluster.ca, { alsoTrusts: next });
+    await renewAll(next, { alsoTrusts: cluster.ca });
     await renewAll(next);
     await eventually(
       'the old certificate is out',
@@ -139,12 +142,12 @@ describe('three nodes under load', () => {
         'UNAUTHENTICATED',
     );
     // The same SDK comes back once its file is replaced.
-    nodes.write('late', await next.identity('reader', 'late'));
+    cluster.write('late', await next.identity('reader', 'late'));
     expect(await late.get('load/1', { timeoutMs: 30_000 })).toBeDefined();
-    await nodes.serving();
+    await cluster.ready();
     await load.goesOn();
     expect(load.failures).toEqual([]);
-    const old = openTls(nodes.node().endpoint, await next.identity('admin', 'a'), {
+    const old = openTls(cluster.node().endpoint, await next.identity('admin', 'a'), {
       maxVersion: 'TLSv1.2',
     });
     await expect(verdictOn(old)).rejects.toThrow('protocol version');

@@ -1,14 +1,14 @@
 import { expect, onTestFinished, test } from 'vitest';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
-import { SecureNodes } from '../../support/secure-nodes.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { TcpProxy } from '../../support/tcp-proxy.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
 test('a connection with TLS stays while its node speaks, and is replaced when a NAT forgets it', async () => {
-  await using nodes = await SecureNodes.start(1);
-  using proxy = await TcpProxy.start(nodes.node().endpoint);
-  const identity = new IdentitySource(await nodes.ca.identity('admin', 'ada'));
+  await using cluster = await InProcessCluster.start(1, { tls: true });
+  using proxy = await TcpProxy.start([cluster.node().endpoint]);
+  const identity = new IdentitySource(await cluster.ca.identity('admin', 'ada'));
   const time = createVirtualTime();
   const { clock, timers } = time;
   const client = openUnaryClient(proxy.endpoint, { timeoutMs: 60_000, identity, clock, timers });

@@ -7,7 +7,9 @@ import { afterAll, beforeAll, expect, test } from 'vitest';
 import { connect, formatVersion, type Kv } from '../../../src/index.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { asIs, KV_SERVICE } from '../../../src/wire/messages/services.js';
-import { eventually, KVCTL, ProcessCluster } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 let cluster: ProcessCluster;
 let kv: Kv<string>;

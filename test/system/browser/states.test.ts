@@ -3,32 +3,32 @@ import { createServer, request } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import type { Browser } from 'playwright-core';
 import { afterAll, beforeAll, expect, test } from 'vitest';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { KVCTL } from '../../support/kvctl.js';
 import { setAccess } from '../../support/set-access.js';
-import { KVCTL } from '../../support/processes.js';
-import { SecureNodes } from '../../support/secure-nodes.js';
 import { launchBrowser, openPage, runConsole, shows } from './browser.js';
 
 let browser: Browser;
-let nodes: SecureNodes;
+let cluster: InProcessCluster;
 
 beforeAll(async () => {
   browser = await launchBrowser();
-  nodes = await SecureNodes.start(1);
-  await setAccess(nodes, { roles: { orders: { write: ['orders/'] } } });
+  cluster = await InProcessCluster.start(1, { tls: true });
+  await setAccess(cluster, { roles: { orders: { write: ['orders/'] } } });
 });
 
 afterAll(async () => {
   await browser.close();
-  await nodes[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 async function consoleAs(role: string, ...flags: string[]) {
-  const identity = nodes.write(role, await nodes.ca.identity(role, `a-${role}`));
+  const identity = cluster.write(role, await cluster.ca.identity(role, `a-${role}`));
   return runConsole(
     KVCTL,
     'ui',
     '--endpoints',
-    nodes.endpoints.join(),
+    cluster.endpoints.join(),
     '--identity',
     identity,
     ...flags,
@@ -94,16 +94,16 @@ test('a page needs the token, drops it from the address, keeps it against a wron
 });
 
 test('a page recovers by itself when nodes come, go and come again', async () => {
-  await nodes.node().stop();
+  await cluster.node().stop();
   await using served = await consoleAs('admin');
   await using tab = await openPage(browser, served.address);
   await tab.page.getByText('No answer from the cluster').waitFor();
-  await nodes.restart('n1');
+  await cluster.node().start();
   await shows(tab.page, 'Nodes', 'serving');
   await tab.go('keys');
-  await nodes.node().stop();
+  await cluster.node().stop();
   await shows(tab.page, 'Keys', 'No answer from the cluster');
-  await nodes.restart('n1');
+  await cluster.node().start();
   await shows(tab.page, 'Keys', 'No keys yet');
   expect(tab.problems).toEqual([]);
 });

@@ -4,10 +4,11 @@ import { constants } from 'node:os';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { untilReady, untilState } from '../../support/readiness.js';
 import { all } from '../../support/shared-store.js';
 import { createStream } from '../../sim/seed.js';
-import { DiskCluster } from './disk-cluster.js';
+import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const { EIO, EMFILE } = constants.errno;
 const MB = 1_000_000;
@@ -33,104 +34,108 @@ test.each([
 ] as const)(
   'a start at which LevelDB cannot open its log (%s) loses nothing',
   async (kind, value) => {
-    await using cluster = await DiskCluster.start(1);
-    const [node] = cluster.nodes;
-    await using kv = await cluster.connect();
+    await using cluster = await startOnFaultyDisks(1);
+    const node = cluster.node();
+    const [disk] = cluster.disks;
+    await using kv = await connectTo(cluster);
     await fill(kv, 'key/', 200, 10);
-    await node.process.stop();
-    node.disk.set({ kind, files: '.log', value });
+    await node.stop();
+    disk.set({ kind, files: '.log', value });
     if (kind === 'open') {
-      cluster.launch(node);
-      expect(await node.process.ended()).toBe(1);
-      expect(node.process.log).toContain('Nothing is lost');
-      node.disk.set();
+      node.launch();
+      expect(await node.ended()).toBe(1);
+      expect(node.log).toContain('Nothing is lost');
+      disk.set();
     }
-    await cluster.start();
+    await cluster.restart();
     expect(await kv.count('key/')).toBe(200);
   },
 );
 
 test('a single node loses nothing in power failures right after it has begun a log', async () => {
-  await using cluster = await DiskCluster.start(1);
-  const [node] = cluster.nodes;
+  await using cluster = await startOnFaultyDisks(1);
+  const node = cluster.node();
+  const [disk] = cluster.disks;
   const stream = createStream(1, 'power');
   let acknowledged = 0;
   for (let round = 0; round < 4; round++) {
-    await using kv = await cluster.connect();
-    const [first] = node.disk.files('.log');
-    while (node.disk.files('.log').at(-1) === first)
+    await using kv = await connectTo(cluster);
+    const [first] = disk.files('.log');
+    while (disk.files('.log').at(-1) === first)
       await kv.put(`key/${acknowledged++}`, randomBytes(MB));
-    await node.process.stop('SIGKILL');
-    node.disk.losePower(stream);
-    await cluster.start();
-    await using again = await cluster.connect();
+    await node.stop('SIGKILL');
+    disk.losePower(stream);
+    await cluster.restart();
+    await using again = await connectTo(cluster);
     expect(await again.count('key/')).toBe(acknowledged);
   }
 });
 
 test('a node whose manifest could not be written takes writes again, with all its data', async () => {
-  await using cluster = await DiskCluster.start(1);
-  const [node] = cluster.nodes;
-  await using kv = await cluster.connect();
-  node.disk.set({ kind: 'write', files: 'MANIFEST', value: EIO });
+  await using cluster = await startOnFaultyDisks(1);
+  const node = cluster.node();
+  const [disk] = cluster.disks;
+  await using kv = await connectTo(cluster);
+  disk.set({ kind: 'write', files: 'MANIFEST', value: EIO });
   const filling = fill(kv, 'key/', 40, MB);
-  await eventually('a write fails', () => node.process.log.includes('disk.failed'));
-  node.disk.set();
+  await eventually('a write fails', () => node.log.includes('disk.failed'));
+  disk.set();
   await filling;
   expect(await kv.count('key/')).toBe(40);
-  expect(node.process.log).not.toContain('disk.damaged');
+  expect(node.log).not.toContain('disk.damaged');
 });
 
 test('a sync that fails while space is being freed does not end the node, and the space comes back', async () => {
-  await using cluster = await DiskCluster.start(1);
-  const [node] = cluster.nodes;
-  await using kv = await cluster.connect();
+  await using cluster = await startOnFaultyDisks(1);
+  const node = cluster.node();
+  const [disk] = cluster.disks;
+  await using kv = await connectTo(cluster);
   await fill(kv, 'small/', 2_000, 10);
   await fill(kv, 'large/a', 30, MB);
   await fill(kv, 'large/b', 30, MB);
   await kv.deletePrefix('large/a');
-  const levelLog = () => readFileSync(join(node.disk.folder, 'LOG'), 'latin1');
+  const levelLog = () => readFileSync(join(disk.folder, 'LOG'), 'latin1');
   const before = levelLog().length;
   await eventually(
     'a compaction runs',
     () => /Compacting \d/.test(levelLog().slice(before)),
     120_000,
   );
-  node.disk.set({ kind: 'sync-once', files: '.log', value: EIO });
+  disk.set({ kind: 'sync-once', files: '.log', value: EIO });
   await kv.put('during', randomBytes(1));
-  expect(node.disk.hasStruck).toBe(true);
+  expect(disk.hasStruck).toBe(true);
   await eventually(
     'the space is back',
-    () => /"disk.freed".*"after":3\d{7}\b/.test(node.process.log),
+    () => /"disk.freed".*"after":3\d{7}\b/.test(node.log),
     120_000,
   );
   expect(await kv.count('large/')).toBe(30);
 });
 
 test('a sector that cannot be read is named, and costs a node only the records on it', async () => {
-  await using cluster = await DiskCluster.start(3);
-  const [node] = cluster.nodes;
-  await using kv = await cluster.connect();
+  await using cluster = await startOnFaultyDisks(3);
+  const node = cluster.node();
+  const [disk] = cluster.disks;
+  await using kv = await connectTo(cluster);
   await fill(kv, 'key/', 1_000, 1_000);
   await cluster.restart([node]);
-  const table = node.disk.files('.ldb').at(-1) ?? '';
-  await node.process.stop();
-  node.disk.loseSector(table, 100);
-  await cluster.start([node]);
-  expect(node.process.log).toMatch(
-    new RegExp(`table ${table}: its block at byte \\d+ cannot be read`),
-  );
-  await eventually('it names them', () => node.process.log.includes('record.unreadable'));
+  const table = disk.files('.ldb').at(-1) ?? '';
+  await node.stop();
+  disk.loseSector(table, 100);
+  await cluster.restart([node]);
+  expect(node.log).toMatch(new RegExp(`table ${table}: its block at byte \\d+ cannot be read`));
+  await eventually('it names them', () => node.log.includes('record.unreadable'));
   expect(await kv.count('key/')).toBe(1_000);
 });
 
 test('a sector that fails under a mapped table ends the process, and the next start serves the rest', async () => {
-  await using cluster = await DiskCluster.start(1);
-  const [node] = cluster.nodes;
-  await using kv = await cluster.connect();
-  node.disk.set({ kind: 'sector', files: '.ldb', value: 500 });
+  await using cluster = await startOnFaultyDisks(1);
+  const node = cluster.node();
+  const [disk] = cluster.disks;
+  await using kv = await connectTo(cluster);
+  disk.set({ kind: 'sector', files: '.ldb', value: 500 });
   let count = 0;
-  while (node.disk.files('.ldb').length === 0) await kv.put(`key/${count++}`, randomBytes(MB));
+  while (disk.files('.ldb').length === 0) await kv.put(`key/${count++}`, randomBytes(MB));
   await eventually('a scan has met the sector', () =>
     all(kv.scan({ prefix: 'key/', timeoutMs: 5_000 })).then(
       () => false,
@@ -138,18 +143,19 @@ test('a sector that fails under a mapped table ends the process, and the next st
     ),
   );
   // A process that a signal has ended has no exit code.
-  expect(await node.process.ended()).toBe(null);
-  node.disk.loseSector(node.disk.files('.ldb')[0] ?? '', 500);
-  await cluster.start();
+  expect(await node.ended()).toBe(null);
+  disk.loseSector(disk.files('.ldb')[0] ?? '', 500);
+  await cluster.restart();
   const reads = Array.from({ length: count }, (_, i) => kv.get(`key/${i}`, { timeoutMs: 10_000 }));
   const failed = (await Promise.allSettled(reads)).filter(({ status }) => status === 'rejected');
   expect(failed).toMatchObject([{ reason: { code: 'RECORD_CORRUPT' } }]);
 });
 
 test('a running node that reads a hidden record refuses it, until it has mended its table', async () => {
-  await using cluster = await DiskCluster.start(1);
-  const [node] = cluster.nodes;
-  await using kv = await cluster.connect();
+  await using cluster = await startOnFaultyDisks(1);
+  const node = cluster.node();
+  const [disk] = cluster.disks;
+  await using kv = await connectTo(cluster);
   const key = 'key/with-a-name-of-its-own';
   const values = [randomBytes(2_000), randomBytes(2_000)];
   for (const value of values) {
@@ -162,33 +168,34 @@ test('a running node that reads a hidden record refuses it, until it has mended 
   }
   // A scan ends after the walk that fills the index has begun, and a store this small is one step of it.
   await kv.count('other/');
-  const table = join(node.disk.folder, node.disk.files('.ldb').at(-1) ?? '');
+  const table = join(disk.folder, disk.files('.ldb').at(-1) ?? '');
   const bytes = readFileSync(table);
   bytes.write('O', bytes.indexOf('own\u0001'));
   writeFileSync(table, bytes, { flag: 'r+' });
   // The read is refused, unless a retry of it finds the table mended.
   const read = await kv.get(key, { consistency: 'ONE', timeoutMs: 2_000 }).catch(() => values[1]);
   expect(Buffer.from(read ?? [])).toEqual(values[1]);
-  await eventually('it has mended', () => node.process.log.includes('disk.corrected'));
-  await cluster.until(node, 'serving');
+  await eventually('it has mended', () => node.log.includes('disk.corrected'));
+  await untilReady([node]);
   expect(await kv.get('filler')).toHaveLength(10_000);
   expect(Buffer.from((await kv.get(key)) ?? [])).toEqual(values[1]);
 });
 
 test('if all replicas have lost their manifests at once, a trusted node takes its files back and keeps the rest', async () => {
-  await using cluster = await DiskCluster.start(2);
-  const [node] = cluster.nodes;
-  await using kv = await cluster.connect();
+  await using cluster = await startOnFaultyDisks(2);
+  const node = cluster.node();
+  await using kv = await connectTo(cluster);
   await fill(kv, 'key/', 500, 1_000);
   await cluster.restart();
-  for (const { process, disk } of cluster.nodes) {
-    await process.stop();
+  for (const each of cluster.nodes) await each.stop();
+  for (const disk of cluster.disks) {
     for (const name of disk.files())
       if (name.startsWith('MANIFEST')) rmSync(join(disk.folder, name));
   }
-  await cluster.start(cluster.nodes, 'refilling');
-  await node.process.stop();
-  cluster.launch(node, '--trust-folder');
-  await cluster.until(node, 'serving');
+  for (const each of cluster.nodes) each.launch();
+  await untilState(cluster.nodes, 'refilling');
+  await node.stop();
+  node.launch(`${node.script} --trust-folder`);
+  await untilReady([node]);
   expect(await kv.count('key/', { consistency: 'ONE' })).toBe(500);
 });

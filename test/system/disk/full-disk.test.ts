@@ -4,8 +4,10 @@ import { statSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { KvError, type Kv } from '../../../src/index.js';
-import { eventually, KVCTL } from '../../support/processes.js';
-import { DiskCluster } from './disk-cluster.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { untilState } from '../../support/readiness.js';
+import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const MIB = 1024 * 1024;
 const FULL = { code: 'DISK_FULL', outcome: 'none', message: expect.stringContaining('disk') };
@@ -23,10 +25,10 @@ async function untilWritable(kv: Kv<Uint8Array>): Promise<void> {
 }
 
 test('full disks refuse new data without effect, serve reads over a restart, and are freed by deletes', async () => {
-  await using cluster = await DiskCluster.start(3, (disk) =>
+  await using cluster = await startOnFaultyDisks(3, (disk) =>
     disk.set({ kind: 'capacity', value: 60 * MIB }),
   );
-  await using kv = await cluster.connect();
+  await using kv = await connectTo(cluster);
   let stored = 0;
   let warning = '';
   while (!(await failureOf(kv.put(`key/${stored}`, randomBytes(MIB / 4))))) {
@@ -37,8 +39,8 @@ test('full disks refuse new data without effect, serve reads over a restart, and
   expect(warning).toMatch(/The disk of n1 has only .* free\. It takes no new data once/);
   expect(stored / 4).toBeGreaterThan(20);
   // A disk that is exactly at the limit may count as writable again after the next measurement.
-  for (const { disk } of cluster.nodes) disk.set({ kind: 'capacity', value: 59 * MIB });
-  for (const node of cluster.nodes) await cluster.until(node, 'read-only');
+  for (const disk of cluster.disks) disk.set({ kind: 'capacity', value: 59 * MIB });
+  await untilState(cluster.nodes, 'read-only');
 
   const value = randomBytes(10);
   expect(await failureOf(kv.put('new', value))).toMatchObject(FULL);
@@ -46,10 +48,10 @@ test('full disks refuse new data without effect, serve reads over a restart, and
     FULL,
   );
   expect(await failureOf(kv.atomic(['a', 'b'], () => [value, value]))).toMatchObject(FULL);
-  for (const { process } of cluster.nodes) expect(process.log).not.toContain('disk.failed');
+  for (const node of cluster.nodes) expect(node.log).not.toContain('disk.failed');
 
-  await Promise.all(cluster.nodes.map(({ process }) => process.stop('SIGKILL')));
-  for (const node of cluster.nodes) cluster.launch(node);
+  await Promise.all(cluster.nodes.map((node) => node.stop('SIGKILL')));
+  for (const node of cluster.nodes) node.launch();
   expect(await kv.get('key/0')).toHaveLength(MIB / 4);
   expect(await kv.get('new')).toBeUndefined();
 
@@ -59,9 +61,9 @@ test('full disks refuse new data without effect, serve reads over a restart, and
 });
 
 test('a disk that another program has filled serves reads over a restart, and is freed by deletes', async () => {
-  await using cluster = await DiskCluster.start(1);
-  const [{ disk }] = cluster.nodes;
-  await using kv = await cluster.connect();
+  await using cluster = await startOnFaultyDisks(1);
+  const [disk] = cluster.disks;
+  await using kv = await connectTo(cluster);
   for (let i = 0; i < 28; i++) await kv.put(`key/${i}`, randomBytes(MIB));
   const sizeOf = (name: string) =>
     statSync(join(disk.folder, name), { throwIfNoEntry: false })?.size ?? 0;
@@ -69,10 +71,11 @@ test('a disk that another program has filled serves reads over a restart, and is
     'the ballast covers the log',
     () => sizeOf('ballast') > sizeOf(disk.files('.log')[0] ?? ''),
   );
-  await cluster.nodes[0].process.stop();
+  await cluster.node().stop();
   disk.set({ kind: 'capacity', value: disk.files().reduce((sum, name) => sum + sizeOf(name), 0) });
 
-  await cluster.start(cluster.nodes, 'read-only');
+  for (const each of cluster.nodes) each.launch();
+  await untilState(cluster.nodes, 'read-only');
   expect(await kv.count('key/')).toBe(28);
   const refused = await failureOf(kv.put('new', randomBytes(10)));
   expect(refused).toBeInstanceOf(KvError);

@@ -1,19 +1,20 @@
 import { randomBytes } from 'node:crypto';
 import { expect, test } from 'vitest';
-import { kvctl } from '../../support/observed-cluster.js';
-import { eventually } from '../../support/processes.js';
-import { DiskCluster } from './disk-cluster.js';
+import { eventually } from '../../support/eventually.js';
+import { kvctl } from '../../support/kvctl.js';
+import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const MIB = 1024 * 1024;
 
 test('a removal whose data does not fit warns beforehand, and then names the full node', async () => {
-  await using cluster = await DiskCluster.start(2, (disk) =>
+  await using cluster = await startOnFaultyDisks(2, (disk) =>
     disk.set({ kind: 'capacity', value: 40 * MIB }),
   );
-  const run = (words: string) => kvctl(cluster.endpoints, `--timeout 30s cluster ${words}`);
+  const run = (words: string) =>
+    kvctl(`--timeout 30s cluster ${words}`, { endpoints: cluster.endpoints });
   await eventually('keys have one replica', async () => (await run('replication 1')).code === 0);
   expect((await run('remove n2 --dry-run')).stderr).not.toContain('will probably be full');
-  await using kv = await cluster.connect();
+  await using kv = await connectTo(cluster);
   for (let key = 0; key < 384; key++) await kv.put(`key/${key}`, randomBytes(MIB / 16));
 
   const dryRun = await run('remove n2 --dry-run');

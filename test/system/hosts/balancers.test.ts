@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 import { settingsOnPage, startHaproxy, startNginx } from './balancers.js';
 import { Client, type ClientOptions } from './client.js';
 import { addNodes, issueIdentities, type HostedNode } from './cluster.js';

@@ -1,7 +1,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { eventually } from '../../support/eventually.js';
 import { ROOT } from '../../support/paths.js';
-import { eventually } from '../../support/processes.js';
 import { PORT } from './cluster.js';
 import type { Host } from './host.js';
 import type { Network } from './network.js';

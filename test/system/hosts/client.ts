@@ -1,5 +1,5 @@
+import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
-import { eventually } from '../../support/processes.js';
 import type { Host } from './host.js';
 import type { Program } from './program.js';
 

@@ -1,5 +1,5 @@
 import { join } from 'node:path';
-import { KVCTL } from '../../support/processes.js';
+import { KVCTL } from '../../support/kvctl.js';
 import type { Host } from './host.js';
 import type { Network } from './network.js';
 import { Program } from './program.js';

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 import { Client } from './client.js';
 import { startNodes } from './cluster.js';
 import { troublesIn } from './doctor.js';

@@ -1,7 +1,7 @@
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { readFileSync, readlinkSync } from 'node:fs';
-import { KVCTL } from '../../support/processes.js';
+import { KVCTL } from '../../support/kvctl.js';
 import { Program } from './program.js';
 
 /** The command that runs the rest of its line in new namespaces for the network and for mounts. */

@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from 'vitest';
+import { eventually } from '../../support/eventually.js';
 import { builtUrl } from '../../support/paths.js';
-import { eventually } from '../../support/processes.js';
 import { Client } from './client.js';
 import { startNodes } from './cluster.js';
 import type { Host } from './host.js';

@@ -5,7 +5,8 @@ import { bytesCodec, connect } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { KV_SERVICE } from '../../../src/wire/messages/services.js';
-import { eventually, ProcessCluster } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 import { asMessage, frameOf, RawConnection, statusOf } from '../../support/raw-calls.js';
 import { ControlGroup } from './control-group.js';
 
@@ -44,7 +45,7 @@ test('in a container of twice its memory, no node is killed by the largest value
   const restart = async (): Promise<void> => {
     await Promise.all(cluster.nodes.map((node) => node.stop()));
     for (const [i, node] of cluster.nodes.entries()) node.launch(groups[i]?.script);
-    await cluster.connected();
+    await cluster.ready();
   };
   const survives = async (what: string, load: () => Promise<unknown>): Promise<void> => {
     await load().finally(() => {

@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 import type { Host } from './host.js';
 import { Network } from './network.js';
 

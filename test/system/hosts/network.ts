@@ -1,8 +1,8 @@
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { eventually } from '../../support/eventually.js';
 import { ROOT } from '../../support/paths.js';
-import { eventually } from '../../support/processes.js';
 import { Host } from './host.js';
 import type { Program } from './program.js';
 

@@ -1,5 +1,5 @@
 import { spawn, type ChildProcessWithoutNullStreams } from 'node:child_process';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 
 /** A process that ends with this one at the latest. */
 export class Program {

@@ -1,7 +1,7 @@
 import { join } from 'node:path';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
+import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
-import { eventually } from '../../support/processes.js';
 import { HostedNode } from './cluster.js';
 import type { Host } from './host.js';
 import type { Mend, Network } from './network.js';

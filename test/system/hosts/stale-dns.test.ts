@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest';
-import { eventually, KVCTL } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
 import { startNodes } from './cluster.js';
 import { Network } from './network.js';
 

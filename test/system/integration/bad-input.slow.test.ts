@@ -4,7 +4,9 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { openUnaryClient, type UnaryClient } from '../../../src/wire/client/unary-client.js';
-import { eventually, freePorts, NodeProcess, ProcessCluster } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { freePorts } from '../../support/ports.js';
+import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 const YEAR_MS = 365 * 24 * 3_600_000;

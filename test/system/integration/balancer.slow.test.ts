@@ -6,7 +6,8 @@ import { systemClock as clock } from '../../../src/io/ports/clock.js';
 import { systemRandom as random } from '../../../src/io/ports/random.js';
 import { systemTimers as timers } from '../../../src/io/ports/timers.js';
 import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
-import { eventually, freePorts } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { freePorts } from '../../support/ports.js';
 import { sharedStore } from '../../support/shared-store.js';
 import { TcpProxy } from '../../support/tcp-proxy.js';
 
@@ -19,7 +20,7 @@ const connectedOf = (kv: Kv<string>) =>
   kv.cluster().members.flatMap(({ id, connected }) => (connected ? [id] : []));
 
 async function balancerTo(...targets: string[]): Promise<TcpProxy> {
-  const proxy = await TcpProxy.start(...targets);
+  const proxy = await TcpProxy.start(targets);
   onTestFinished(() => proxy[Symbol.dispose]());
   return proxy;
 }

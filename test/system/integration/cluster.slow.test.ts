@@ -6,6 +6,7 @@ import { afterAll, beforeEach, describe, expect, test } from 'vitest';
 import { placesOf } from '../../../cluster/state/layout.js';
 import { seeProcess } from '../../../cluster/state/own-process.js';
 import { readState } from '../../../cluster/state/state.js';
+import { kvctl } from '../../support/kvctl.js';
 import {
   cleanUp,
   endpointOf,
@@ -18,7 +19,6 @@ import {
   succeed,
   withClient,
 } from './cluster-script.js';
-import { kvctl } from '../../support/observed-cluster.js';
 
 afterAll(cleanUp);
 
@@ -62,7 +62,7 @@ describe('the cluster script, with three nodes that serve', () => {
   });
 
   test('doctor names --unsafe-faults in one note, and not as a finding', async () => {
-    const { stdout } = await kvctl([endpointOf('n1')], 'doctor -o json');
+    const { stdout } = await kvctl('doctor -o json', { endpoints: [endpointOf('n1')] });
     // A loaded machine gives findings of its own, so the exit code says nothing here.
     expect(JSON.parse(stdout)).toMatchObject({
       findings: expect.not.arrayContaining([expect.objectContaining({ trouble: 'unsafe-faults' })]),

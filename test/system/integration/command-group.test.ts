@@ -5,8 +5,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { Readable, Writable } from 'node:stream';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
-import { eventually } from '../../support/processes.js';
 
 // Tests how a command and all its processes end. No cluster is needed: `held-command.ts` fakes the
 // lock.

@@ -19,8 +19,9 @@ import { afterAll, expect, test } from 'vitest';
 import { startNode } from '../../../src/node/embedded.js';
 import { connect } from '../../../src/index.js';
 import { silentLog } from '../../../src/io/ports/log.js';
+import { KVCTL } from '../../support/kvctl.js';
 import { builtUrl } from '../../support/paths.js';
-import { freePorts, KVCTL } from '../../support/processes.js';
+import { freePorts } from '../../support/ports.js';
 
 const folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
 const PATIENT = { timeoutMs: 40_000, connectTimeoutMs: 40_000 };

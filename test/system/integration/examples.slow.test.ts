@@ -2,7 +2,7 @@ import { execFile } from 'node:child_process';
 import { readdirSync, readFileSync } from 'node:fs';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { ProcessCluster } from '../../support/processes.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 const EXAMPLES = 'src/client/examples';
 const run = promisify(execFile);

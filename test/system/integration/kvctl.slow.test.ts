@@ -8,8 +8,10 @@ import type { Readable, Writable } from 'node:stream';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { runCommand } from '../../../cli/run-command.js';
 import { connect, type Kv } from '../../../src/index.js';
+import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
-import { eventually, freePorts, ProcessCluster } from '../../support/processes.js';
+import { freePorts } from '../../support/ports.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 // Runs the built kvctl as people do, on three real nodes, and checks its output and exit codes.
 
@@ -437,7 +439,7 @@ describe('import and export', () => {
     child.stdin.end(`${texts.slice(half).join(',\n')}]`);
     const { code, stdout } = await end;
     victim.launch();
-    await cluster.connected();
+    await cluster.ready();
     expect(code).toBe(0);
     expect(JSON.parse(stdout)).toMatchObject({
       stored: cities.length,
@@ -610,7 +612,7 @@ describe('the cluster', () => {
       5,
     );
     victim.launch();
-    await cluster.connected();
+    await cluster.ready();
     expect((await kvctl('cluster', 'status')).code).toBe(0);
   });
 

@@ -6,7 +6,7 @@ import { connect } from '../../../src/index.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
 import { systemTimers } from '../../../src/io/ports/timers.js';
 import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
-import { ProcessCluster } from '../../support/processes.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 let cluster: ProcessCluster;
 let node: string;

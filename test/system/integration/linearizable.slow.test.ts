@@ -8,8 +8,9 @@ import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, type Kv, type KvError } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
+import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
-import { eventually, ProcessCluster } from '../../support/processes.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 // Uses LINEARIZABLE commands on three real nodes, from several processes at once.
 
@@ -119,7 +120,7 @@ describe('compare-and-set', () => {
     await cluster.node('n3').stop('SIGKILL');
     const sums = (await counting).map(({ stdout }) => Number(stdout));
     cluster.node('n3').launch();
-    await cluster.connected();
+    await cluster.ready();
     expect(Math.max(...sums)).toBe(320);
     expect(await kv.counter('visits').get()).toBe(320);
     const left = await kv.get('visits', { consistency: 'ALL' });
@@ -221,7 +222,7 @@ describe('kvctl lock', () => {
       stdout: 'told\n',
       stderr: expect.stringContaining('lock z was not renewed within 1000 ms'),
     });
-    await cluster.connected();
+    await cluster.ready();
   });
 });
 

@@ -5,8 +5,9 @@ import { identityOf, writeResumePoint } from '../../../cli/import/resume-point.j
 import { connect, type Kv } from '../../../src/index.js';
 import { startKvctl } from '../../features/backup/kvctl.js';
 import { contentsOf } from '../../features/backup/quiet-cluster.js';
+import { eventually } from '../../support/eventually.js';
 import { ROOT } from '../../support/paths.js';
-import { eventually, ProcessCluster } from '../../support/processes.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 // The commands that write or delete many keys, run as people run them, on a real node.
 

@@ -7,8 +7,9 @@ import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { CLUSTER_SERVICE, KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { damageBlock } from '../../support/damaged-block.js';
+import { eventually } from '../../support/eventually.js';
 import { recordOf, text } from '../../support/fake-node.js';
-import { eventually, ProcessCluster, type NodeProcess } from '../../support/processes.js';
+import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 import { asMessage, frameOf, RawConnection, statusOf } from '../../support/raw-calls.js';
 import { TcpProxy } from '../../support/tcp-proxy.js';
 
@@ -98,8 +99,8 @@ const NEIGHBOURS: Record<string, () => Promise<(() => Promise<unknown>) | void>>
   },
 
   async 'far clients'() {
-    const proxy = await TcpProxy.start(...cluster.endpoints);
-    proxy.delayMs = 40;
+    const proxy = await TcpProxy.start(cluster.endpoints);
+    proxy.requestDelayMs = proxy.responseDelayMs = 40;
     closers.push(() => proxy[Symbol.dispose]());
     const ended = times(3, () => {
       const channel = raw(proxy.endpoint).channel(frameOf({ ...get, id: 1 }));
@@ -159,7 +160,7 @@ const NEIGHBOURS: Record<string, () => Promise<(() => Promise<unknown>) | void>>
       await damageBlock(join(cluster.folder, node.id), STORED[8 * i + 5] as string);
     }
     for (const node of cluster.nodes) node.launch();
-    await cluster.connected();
+    await cluster.ready();
   },
 };
 

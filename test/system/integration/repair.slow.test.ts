@@ -8,8 +8,9 @@ import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { NO_FAULT_SETTINGS, type NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
+import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
-import { eventually, ProcessCluster } from '../../support/processes.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 // Checks that three real nodes find, report and repair differences.
 
@@ -103,7 +104,7 @@ describe('a difference between replicas', () => {
     await batch.commit({ sync: true });
     await store.close();
     n3.launch();
-    await bench.cluster.connected();
+    await bench.cluster.ready();
     await eventually('n3 has its trees', async () => (await bench.status('n3')).repair.treesReady);
 
     const verify = await bench.kvctl('verify', '-o', 'json');
@@ -261,7 +262,7 @@ test('a damaged record of the only replica is found by verify --deep, and then b
     .commit({ sync: true });
   await store.close();
   node.launch();
-  await bench.cluster.connected();
+  await bench.cluster.ready();
 
   expect((await bench.kvctl('verify')).stderr).toContain('--deep checks the disk');
   const deep = await bench.kvctl('verify', '--deep', '-o', 'json');

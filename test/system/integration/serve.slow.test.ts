@@ -4,7 +4,9 @@ import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
 import { connect } from '../../../src/index.js';
 import { memoryLimitBytes } from '../../../src/io/resources.js';
-import { eventually, freePorts, NodeProcess, ProcessCluster } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { freePorts } from '../../support/ports.js';
+import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 
 test('a node that waits for its seeds answers health checks, and stops on SIGTERM', async () => {
   const data = mkdtempSync(join(tmpdir(), 'quorate-serve-'));
@@ -51,7 +53,7 @@ test('a node collects its closed cursors', async () => {
   const node = cluster.node('n1');
   await node.stop();
   node.launch('node=$1; shift; exec "$node" --initial-old-space-size=1024 --trace-gc "$@" >&2');
-  await cluster.connected();
+  await cluster.ready();
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
   await kv.put('key', 'value');
   node.log = '';

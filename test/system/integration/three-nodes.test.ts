@@ -2,7 +2,8 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, type Kv, type KvError } from '../../../src/index.js';
 import { openUnaryClient, type UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
-import { eventually, ProcessCluster } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 
@@ -56,7 +57,7 @@ describe('three nodes, each a process of its own', () => {
     await kv.putMany(entries.map(([key]) => [key, 'newer'] as const));
     expect(new Set(await kv.getMany(entries.map(([key]) => key)))).toEqual(new Set(['newer']));
     victim.launch();
-    await cluster.connected();
+    await cluster.ready();
     const own = await client('n2').scan({ prefix: bytes('kill/'), consistency: 'ONE' });
     expect(own.entries.length).toBe(500);
     // Reads through the restarted node repair the keys that they read.
@@ -87,7 +88,7 @@ describe('three nodes, each a process of its own', () => {
     expect((await unary.get(bytes('alone'), { consistency: 'ONE' })).found).toBe(true);
     cluster.node('n2').launch();
     cluster.node('n3').launch();
-    await cluster.connected();
+    await cluster.ready();
   });
 
   test('after SIGTERM, a node finishes its requests, so that no client sees an error', async () => {
@@ -96,7 +97,7 @@ describe('three nodes, each a process of its own', () => {
     expect(code).toBe(0);
     await Promise.all(puts);
     cluster.node('n1').launch();
-    await cluster.connected();
+    await cluster.ready();
     const keys = Array.from({ length: 2_000 }, (_, i) => `term/${i}`);
     expect(new Set(await kv.getMany(keys))).toEqual(new Set(['v']));
   });
@@ -129,7 +130,7 @@ describe('three nodes, each a process of its own', () => {
     } finally {
       n3.signal('SIGCONT');
     }
-    await cluster.connected();
+    await cluster.ready();
     // The node has woken up with the first attempts in its socket.
     const once = await kv.getMany(
       keys.flatMap((key) => [`sum/${key}`, `a/${key}`]),
@@ -175,7 +176,7 @@ describe('three nodes, each a process of its own', () => {
     });
     cut.close();
     await client('n1').setFaults(NO_FAULT_SETTINGS);
-    await cluster.connected();
+    await cluster.ready();
     expect(await kv.get('partitioned')).toBe('kept');
   });
 });

@@ -5,7 +5,8 @@ import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
 import { findTakenPort } from '../../../cluster/node-process.js';
 import { placesOf } from '../../../cluster/state/layout.js';
-import { freePorts, KVCTL } from '../../support/processes.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { freePorts } from '../../support/ports.js';
 
 /** What differs between runs, and what stands for it when outputs are compared. */
 const VARYING: readonly (readonly [RegExp, string])[] = [

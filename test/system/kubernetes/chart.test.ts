@@ -9,8 +9,10 @@ import { expect, onTestFinished, test } from 'vitest';
 import { parse, parseAllDocuments } from 'yaml';
 import { loadConfig } from '../../../cli/serve/config.js';
 import { runNode, type RunningNode } from '../../../src/node/run-node.js';
+import { eventually } from '../../support/eventually.js';
 import { TestCa } from '../../support/identities.js';
-import { eventually, freePorts, KVCTL } from '../../support/processes.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { freePorts } from '../../support/ports.js';
 
 const CHART = 'cluster/deploy/chart';
 const IMAGE = 'image=registry.example/quorate';

@@ -1,8 +1,8 @@
 import { generateKeyPairSync, randomUUID } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { eventually } from '../../support/eventually.js';
 import { ROOT } from '../../support/paths.js';
-import { eventually } from '../../support/processes.js';
 import type { Host } from '../hosts/host.js';
 import type { Program } from '../hosts/program.js';
 import { Api } from './api.js';

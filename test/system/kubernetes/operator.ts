@@ -1,8 +1,9 @@
 import { mkdirSync, readFileSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'vitest';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
-import { eventually, KVCTL } from '../../support/processes.js';
 import { Client } from '../hosts/client.js';
 import { troublesIn } from '../hosts/doctor.js';
 import type { Program } from '../hosts/program.js';

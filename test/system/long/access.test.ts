@@ -5,7 +5,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { eventually, freePorts, KVCTL, NodeProcess } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { freePorts } from '../../support/ports.js';
+import { NodeProcess } from '../../support/process-cluster.js';
 
 // The tests tell one story, on one cluster.
 const MARK = 'hunter2marked';

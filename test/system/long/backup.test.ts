@@ -7,7 +7,8 @@ import { connect } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
 import { resultOf, startKvctl } from '../../features/backup/kvctl.js';
-import { eventually, ProcessCluster } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 const KEYS = 20_000;
 const PATIENCE_MS = 60_000;

@@ -1,6 +1,7 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { placesOf, type NodePlace } from '../../../cluster/state/layout.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
+import { eventually } from '../../support/eventually.js';
 import {
   cleanUp,
   endpointOf,
@@ -12,7 +13,6 @@ import {
   succeed,
   withClient,
 } from '../integration/cluster-script.js';
-import { eventually } from '../../support/processes.js';
 
 beforeAll(async () => {
   await succeed('up', '--base-port', String(layout.basePort));

@@ -5,7 +5,9 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect } from '../../../src/index.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
-import { eventually, freePorts, NodeProcess } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { freePorts } from '../../support/ports.js';
+import { NodeProcess } from '../../support/process-cluster.js';
 
 let folder: string;
 let ports: number[];

@@ -5,8 +5,10 @@ import { afterEach, beforeEach, expect, test } from 'vitest';
 import { CaFolder } from '../../../cli/cert/ca-folder.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { connect } from '../../../src/index.js';
-import { kvctl } from '../../support/observed-cluster.js';
-import { eventually, freePorts, NodeProcess } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { kvctl } from '../../support/kvctl.js';
+import { freePorts } from '../../support/ports.js';
+import { NodeProcess } from '../../support/process-cluster.js';
 
 const IDS = ['n1', 'n2', 'n3'];
 const ORIGINAL = [0, 1, 2];
@@ -49,13 +51,13 @@ const copy = (from: string, to: string) =>
   cpSync(join(folder, from), join(folder, to), { recursive: true });
 
 async function untilDone(place: number, words: string): Promise<void> {
-  await eventually(words, async () => (await kvctl([at(place)], words)).code === 0);
+  await eventually(words, async () => (await kvctl(words, { endpoints: [at(place)] })).code === 0);
 }
 
 async function untilSaid(place: number, words: string, text: string): Promise<string> {
   let said = '';
   await eventually(`${words} says "${text}"`, async () => {
-    const { stdout, stderr } = await kvctl([at(place)], words);
+    const { stdout, stderr } = await kvctl(words, { endpoints: [at(place)] });
     said = stdout + stderr;
     return said.includes(text);
   }).catch((error: Error) => expect.fail(`${error.message}\n${said}`));
@@ -72,7 +74,7 @@ async function establish(value: string): Promise<void> {
 }
 
 const valueAt = async (place: number, flags = '') =>
-  (await kvctl([at(place)], `get key --consistency ALL${flags}`)).stdout.trim();
+  (await kvctl(`get key --consistency ALL${flags}`, { endpoints: [at(place)] })).stdout.trim();
 
 test.each([false, true])(
   'a cluster and its copy stay apart, although the copy starts first and has old seeds (TLS: %s)',
@@ -104,7 +106,9 @@ test.each([false, true])(
       await untilDone(place, `cluster status${admin}`);
       expect(await valueAt(place, admin)).toBe(value);
     }
-    expect((await kvctl([at(0)], `cluster placement${admin}`)).stdout).not.toContain('west');
+    expect((await kvctl(`cluster placement${admin}`, { endpoints: [at(0)] })).stdout).not.toContain(
+      'west',
+    );
   },
 );
 
@@ -123,7 +127,9 @@ test('a copy of one folder serves nothing and names no address, also while its o
   await using kv = await connect({ endpoints: at(3), timeoutMs: 1_000 });
   expect(kv.cluster().members.map(({ address }) => address)).toEqual(IDS.map(() => NO_ADDRESS));
   await expect(kv.put('key', 'staging', { consistency: 'ONE' })).rejects.toThrow();
-  expect((await kvctl([at(3)], 'node status n2')).stderr).toContain('n2 cannot be reached');
+  expect((await kvctl('node status n2', { endpoints: [at(3)] })).stderr).toContain(
+    'n2 cannot be reached',
+  );
   n1.launch();
   await untilDone(0, 'cluster status');
   expect(await valueAt(0)).toBe('original');
@@ -143,7 +149,7 @@ test('a replaced machine stays refused while its successor restarts, and doctor 
   await eventually(seedIsIgnored, () => running.some(({ log }) => log.includes(seedIsIgnored)));
   successor.launch();
   await untilDone(1, 'cluster status');
-  const { stdout } = await kvctl([at(0), at(1)], 'cluster status');
+  const { stdout } = await kvctl('cluster status', { endpoints: [at(0), at(1)] });
   expect(stdout).toContain(at(3));
   expect(former.log).not.toContain('replica.forgot');
 });
@@ -196,8 +202,8 @@ test('a member change that a copy cannot make is not sent to the original', asyn
 
   launch('n1', 'staging', STAGING);
   await untilDone(3, 'cluster placement');
-  expect((await kvctl([at(3)], 'cluster zone n2 west')).code).not.toBe(0);
-  expect((await kvctl([at(0)], 'cluster placement')).stdout).not.toContain('west');
+  expect((await kvctl('cluster zone n2 west', { endpoints: [at(3)] })).code).not.toBe(0);
+  expect((await kvctl('cluster placement', { endpoints: [at(0)] })).stdout).not.toContain('west');
 });
 
 test('a copy that differs only in where it listens names no address before it is accepted', async () => {

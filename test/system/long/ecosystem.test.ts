@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { ROOT } from '../../support/paths.js';
-import { freePorts } from '../../support/processes.js';
+import { freePorts } from '../../support/ports.js';
 
 // The packed package in a project of its own, with the libraries that its adapters are for, and
 // with the frameworks and test runners in which programs use it.

@@ -1,18 +1,18 @@
 import { randomBytes } from 'node:crypto';
 import { expect, test } from 'vitest';
 import type { KvError } from '../../../src/index.js';
-import { DiskCluster } from '../disk/disk-cluster.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { connectTo, startOnFaultyDisks } from '../disk/on-faulty-disks.js';
 
 const MIB = 1024 * 1024;
 
 test('disks that are full of expired values take puts again while a node is down', async () => {
-  await using cluster = await DiskCluster.start(3, (disk) =>
+  await using cluster = await startOnFaultyDisks(3, (disk) =>
     disk.set({ kind: 'capacity', value: 60 * MIB }),
   );
-  await using kv = await cluster.connect();
+  await using kv = await connectTo(cluster);
   await kv.put('session/0', randomBytes(10), { consistency: 'ALL' });
-  await cluster.nodes[0].process.stop('SIGKILL');
+  await cluster.node().stop('SIGKILL');
   const put = (key: string): Promise<string> =>
     kv.put(key, randomBytes(MIB / 4), { ttlMs: 5_000 }).then(
       () => 'stored',
@@ -24,6 +24,6 @@ test('disks that are full of expired values take puts again while a node is down
   let stored = 0;
   const storesTenMib = async () => (await put(`again/${stored}`)) === 'stored' && ++stored === 40;
   await eventually('the space is back', storesTenMib, 400_000);
-  await cluster.start([cluster.nodes[0]]);
+  await cluster.restart([cluster.node()]);
   expect(await kv.count('session/')).toBe(0);
 }, 600_000);

@@ -4,14 +4,11 @@ import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { expect, onTestFinished, test } from 'vitest';
 import type * as sdk from '../../../src/index.js';
-import {
-  eventually,
-  freePorts,
-  KVCTL,
-  NodeProcess,
-  ProcessCluster,
-} from '../../support/processes.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { freePorts } from '../../support/ports.js';
+import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 
 const RELEASE = '4bc9043';
 
@@ -55,7 +52,7 @@ test('a cluster of release 0.1.0 moves to a new node, and a client of that relea
     await node.stop();
     node.program = KVCTL;
     node.launch();
-    await cluster.connected();
+    await cluster.ready();
   }
   expect(await kvctl(n1, 'cluster remove n2')).toContain('kvctl cluster finalize');
   await untilSaid(n1, 'cluster finalize', 'is final');

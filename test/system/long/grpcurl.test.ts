@@ -2,7 +2,8 @@ import { execFile, spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { eventually, ProcessCluster } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 const withoutComments = (said: string) => said.replaceAll(/\/\/.*/g, '').replaceAll(/\s+/g, ' ');
 

@@ -16,8 +16,9 @@ import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { eventually } from '../../support/eventually.js';
 import { ROOT } from '../../support/paths.js';
-import { eventually, freePorts } from '../../support/processes.js';
+import { freePorts } from '../../support/ports.js';
 
 const PROGRAM = `
 import { connect } from 'quorate';

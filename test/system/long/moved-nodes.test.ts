@@ -4,8 +4,10 @@ import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { connect } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
-import { eventually, freePorts, NodeProcess } from '../../support/processes.js';
-import { kvctl } from '../../support/observed-cluster.js';
+import { eventually } from '../../support/eventually.js';
+import { kvctl } from '../../support/kvctl.js';
+import { freePorts } from '../../support/ports.js';
+import { NodeProcess } from '../../support/process-cluster.js';
 
 let folder: string;
 let ports: number[];
@@ -101,7 +103,7 @@ const launchAll = (places: readonly number[]): NodeProcess[] =>
   ['n1', 'n2', 'n3'].map((id) => launch(id, places));
 
 async function untilDone(place: number, words: string): Promise<void> {
-  await eventually(words, async () => (await kvctl([at(place)], words)).code === 0);
+  await eventually(words, async () => (await kvctl(words, { endpoints: [at(place)] })).code === 0);
 }
 
 test('after a member change all nodes can move at once, and remember where the others are', async () => {
@@ -130,12 +132,12 @@ test('if nodes have moved and cannot find each other, status, readiness and doct
   launch('n3', [0, 1, 5], '--trust-folder');
   for (const place of [3, 4, 5]) await untilDone(place, 'cluster placement');
   const endpoints = [3, 4, 5].map(at);
-  expect(await kvctl(endpoints, 'cluster status')).toMatchObject({
+  expect(await kvctl('cluster status', { endpoints })).toMatchObject({
     code: 5,
     stderr: expect.stringContaining('no majority of the members can talk to each other'),
   });
   expect((await fetch(`http://${at(6)}/health/ready`)).status).toBe(503);
-  const { stdout } = await kvctl(endpoints, 'doctor');
+  const { stdout } = await kvctl('doctor', { endpoints });
   expect(stdout).toContain(`n1 looks for n2 at ${at(1)}, but n2 answers at ${at(4)}`);
   expect(stdout).not.toContain('firewall');
 });
@@ -144,7 +146,7 @@ test('a new cluster that waits for a node does not ask to be finalized', async (
   launch('n1', [0, 1, 2]);
   launch('n2', [0, 1, 2]);
   for (const place of [0, 1]) await untilDone(place, 'cluster placement');
-  const { stdout } = await kvctl([at(0)], 'cluster status');
+  const { stdout } = await kvctl('cluster status', { endpoints: [at(0)] });
   expect(stdout).toContain('waiting');
   expect(stdout).not.toContain('cluster finalize');
 });
@@ -208,7 +210,7 @@ describe('in a cluster that has grown from one node', () => {
     const seeds = `${at(1)},${at(2)}`;
     expect(moved.log).toContain(`--seeds ${seeds}`);
     for (const command of ['cluster status', 'doctor']) {
-      const { stdout, stderr } = await kvctl([at(3)], command);
+      const { stdout, stderr } = await kvctl(command, { endpoints: [at(3)] });
       expect((stdout + stderr).replaceAll(/\s+/g, ' ')).toContain(`--seeds ${seeds}`);
     }
     expect(moved.log).not.toContain('replica.serving');
@@ -253,7 +255,9 @@ describe('in a cluster that has grown from one node', () => {
 
     launchGrown('n1', 0);
     await untilDone(0, 'cluster status');
-    expect((await kvctl([at(0)], 'get key --consistency ALL')).stdout.trim()).toBe('original');
+    expect((await kvctl('get key --consistency ALL', { endpoints: [at(0)] })).stdout.trim()).toBe(
+      'original',
+    );
     for (const { log } of originals) expect(log).not.toContain(at(3));
   });
 });

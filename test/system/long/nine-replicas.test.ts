@@ -3,7 +3,9 @@ import { expect, test } from 'vitest';
 import type * as Sdk from '../../../src/index.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
 import { loadModule, RELEASED, RELEASES } from '../../released/releases.js';
-import { eventually, KVCTL, ProcessCluster, type NodeProcess } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 
 async function install(node: NodeProcess, program: string): Promise<void> {
   await node.stop();
@@ -30,12 +32,12 @@ test('a node can go back to 0.5.0 until the cluster has had more than five repli
   const [n1, n3] = [cluster.node('n1'), cluster.node('n3')];
   await untilFinalized(cluster);
   await install(n3, earlier);
-  await cluster.connected();
+  await cluster.ready();
   expect(setReplication(n1, 6)).toContain('an earlier release still runs on n3');
   expect(setReplication(n1, 5)).toMatch(/^0: /);
 
   await install(n3, KVCTL);
-  await cluster.connected();
+  await cluster.ready();
   expect(setReplication(n1, 6)).toMatch(/^0: /);
   await install(n3, earlier);
   expect(await n3.ended()).not.toBe(0);

@@ -6,7 +6,9 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { openUnaryClient, type UnaryClient } from '../../../src/wire/client/unary-client.js';
-import { eventually, freePorts, NodeProcess, ProcessCluster } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { freePorts } from '../../support/ports.js';
+import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 

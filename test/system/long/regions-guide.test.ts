@@ -3,8 +3,10 @@ import { spawnSync } from 'node:child_process';
 import { readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, afterEach, expect, test } from 'vitest';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { NodeProcess } from '../../support/process-cluster.js';
 import { cleanUp, endpointOf, folder, layout, succeed } from '../integration/cluster-script.js';
-import { eventually, KVCTL, NodeProcess } from '../../support/processes.js';
 
 const GUIDE = readFileSync('cluster/docs/regions.md', 'utf8');
 const EAST = '--consistency LOCAL_QUORUM --zone east';

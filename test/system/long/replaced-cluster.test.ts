@@ -5,7 +5,9 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, expect, test, vi, type MockInstance } from 'vitest';
 import { connect, type ConnectOptions } from '../../../src/index.js';
-import { eventually, freePorts, KVCTL } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { freePorts } from '../../support/ports.js';
 
 const PATIENT = { timeoutMs: 60_000, connectTimeoutMs: 60_000 };
 const running = new Set<ChildProcess>();

@@ -3,9 +3,9 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { built, ROOT } from '../../support/paths.js';
-import { ProcessCluster } from '../../support/processes.js';
-import { SecureNodes } from '../../support/secure-nodes.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 const PROGRAM = built('test/system/long/basic-calls.js');
 
@@ -15,12 +15,15 @@ async function run([command = '', ...args]: readonly string[], identity = ''): P
 }
 
 let plain: ProcessCluster;
-let secure: SecureNodes;
+let secure: InProcessCluster;
 
 beforeAll(async () => {
-  [plain, secure] = await Promise.all([ProcessCluster.start(3), SecureNodes.start(1)]);
+  [plain, secure] = await Promise.all([
+    ProcessCluster.start(3),
+    InProcessCluster.start(1, { tls: true }),
+  ]);
 });
-afterAll(() => Promise.all([plain, secure].map((nodes) => nodes[Symbol.asyncDispose]())));
+afterAll(() => Promise.all([plain, secure].map((cluster) => cluster[Symbol.asyncDispose]())));
 
 describe.each([
   ['Bun', 'bun', ['--no-install']],

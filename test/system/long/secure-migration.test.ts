@@ -5,11 +5,13 @@ import { expect, test } from 'vitest';
 import { CaFolder } from '../../../cli/cert/ca-folder.js';
 import { parseSetting } from '../../../src/node/settings.js';
 import * as today from '../../../src/index.js';
-import { eventually, KVCTL, ProcessCluster, type NodeProcess } from '../../support/processes.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
 import { loadModule } from '../../released/releases.js';
 import { Load } from '../../features/tls/load.js';
-import { askAs } from '../../support/secure-nodes.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
+import { askAs } from '../../support/unary-calls.js';
 
 type Stage = 'released' | 'mixed' | 'secure';
 

@@ -7,11 +7,15 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { placesOf } from '../../../cluster/state/layout.js';
 import { findTakenPort } from '../../../cluster/node-process.js';
 import { connect } from '../../../src/index.js';
-import { built } from '../../support/paths.js';
-import { eventually, freePorts, KVCTL, NodeProcess } from '../../support/processes.js';
 import { Load } from '../../features/tls/load.js';
 import { openTcp } from '../../features/tls/raw-sockets.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
+import { eventually } from '../../support/eventually.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { built } from '../../support/paths.js';
+import { freePorts } from '../../support/ports.js';
+import { NodeProcess } from '../../support/process-cluster.js';
+import { askAs } from '../../support/unary-calls.js';
 
 const PYTHON = process.env['PYTHON'] ?? '/usr/bin/python3';
 const PYTHON_CLIENT = String.raw`
@@ -122,16 +126,16 @@ describe('a cluster that is set up as its manual says', () => {
 });
 
 test('more SDKs at once than one address has places all get in, and half a preface of HTTP/2 is cut off', async () => {
-  await using nodes = await SecureNodes.start(1, { insecure: true });
-  const identity = await nodes.ca.identity('writer', 'shop');
+  await using cluster = await InProcessCluster.start(1, { tls: true, flags: { insecure: true } });
+  const identity = await cluster.ca.identity('writer', 'shop');
   const options = {
-    endpoints: nodes.endpoints,
+    endpoints: cluster.endpoints,
     identity,
     connectTimeoutMs: 60_000,
     timeoutMs: 60_000,
   };
   await using load = new Load(await connect(options), 'load');
-  const stalled = openTcp(nodes.node().endpoint).resume();
+  const stalled = openTcp(cluster.node().endpoint).resume();
   stalled.write('PRI * HTTP/2');
   await load.goesOn();
   const crowd = await Promise.all(Array.from({ length: 100 }, () => connect(options)));
@@ -141,12 +145,15 @@ test('more SDKs at once than one address has places all get in, and half a prefa
 });
 
 test('a client whose certificate expires goes on with its renewed file, and is out without one', async () => {
-  await using nodes = await SecureNodes.start(1, {}, { lookMs: 100, retireWithinMs: 100 });
-  const brief = await nodes.ca.identity('writer', 'shop', { notAfterMs: Date.now() + 6_000 });
-  const identity = nodes.write('shop', brief);
-  await using load = new Load(await connect({ endpoints: nodes.endpoints, identity }), 'load');
-  nodes.write('shop', await nodes.ca.identity('writer', 'shop'));
-  await askAs(brief, nodes.node().endpoint, (client) =>
+  await using cluster = await InProcessCluster.start(1, {
+    tls: true,
+    limits: { lookMs: 100, retireWithinMs: 100 },
+  });
+  const brief = await cluster.ca.identity('writer', 'shop', { notAfterMs: Date.now() + 6_000 });
+  const identity = cluster.write('shop', brief);
+  await using load = new Load(await connect({ endpoints: cluster.endpoints, identity }), 'load');
+  cluster.write('shop', await cluster.ca.identity('writer', 'shop'));
+  await askAs(brief, cluster.node().endpoint, (client) =>
     eventually('it is refused', () =>
       client.describe().then(
         () => false,
@@ -157,7 +164,7 @@ test('a client whose certificate expires goes on with its renewed file, and is o
   await eventually(
     'only the new one is in use',
     async () =>
-      (await nodes.node().status()).identity?.certificates.some(({ soon }) => soon) === false,
+      (await cluster.node().status()).identity?.certificates.some(({ soon }) => soon) === false,
   );
   await load.goesOn();
   expect(load.failures).toEqual([]);

@@ -3,8 +3,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from 'vitest';
 import { PASSED_ON } from '../../../src/client/locks/lease-record.js';
 import { connect } from '../../../src/index.js';
-import { KVCTL, ProcessCluster } from '../../support/processes.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 const checkout = builtCheckout('4bc9043');
 const earlier = (await import(join(checkout, 'dist/src/index.js'))) as { connect: typeof connect };

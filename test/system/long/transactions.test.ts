@@ -5,33 +5,33 @@ import { loadSync } from '@grpc/proto-loader';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
 import { connect, KvError, SagaAbort, type Kv } from '../../../src/index.js';
-import { built, ROOT } from '../../support/paths.js';
-import { eventually } from '../../support/processes.js';
-import { SecureNodes } from '../../support/secure-nodes.js';
 import { around } from '../../features/transactions/interference.js';
+import { eventually } from '../../support/eventually.js';
+import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { built, ROOT } from '../../support/paths.js';
 
 // Transactions as scripts, operators and other languages see them, on a real node in this process.
 
 const KVCTL = built('cli/kvctl.js');
 const PROTO = join(ROOT, 'proto/quorate.proto');
-let nodes: SecureNodes;
+let cluster: InProcessCluster;
 let kv: Kv<string>;
 
 beforeAll(async () => {
-  nodes = await SecureNodes.start(1, { insecure: true });
-  kv = await connect({ endpoints: nodes.endpoints, identity: '', timeoutMs: 30_000 });
+  cluster = await InProcessCluster.start(1, { tls: true, flags: { insecure: true } });
+  kv = await connect({ endpoints: cluster.endpoints, identity: '', timeoutMs: 30_000 });
 });
 
 afterAll(async () => {
   await kv.close();
-  await nodes[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
 });
 
 function kvctl(
   words: string,
   ...lines: object[]
 ): Promise<{ code: unknown; stdout: string; stderr: string }> {
-  const args = [KVCTL, ...words.split(' '), '--endpoints', nodes.endpoints.join()];
+  const args = [KVCTL, ...words.split(' '), '--endpoints', cluster.endpoints.join()];
   return new Promise((resolve) => {
     const child = execFile(process.execPath, args, (error, stdout, stderr) =>
       resolve({ code: error?.code ?? 0, stdout, stderr }),
@@ -44,7 +44,7 @@ function unary(name: string, request: object): Promise<unknown> {
   const method = (loadSync(PROTO, { enums: String })['quorate.v1.Kv'] as ServiceDefinition)[
     name
   ] as MethodDefinition<object, object>;
-  const client = new Client(nodes.node().endpoint, credentials.createInsecure());
+  const client = new Client(cluster.node().endpoint, credentials.createInsecure());
   onTestFinished(() => client.close());
   return new Promise((resolve) => {
     client.makeUnaryRequest(

@@ -10,26 +10,22 @@ import { reportNodes } from '../../../cli/output/node-reports.js';
 import { metricsText } from '../../../cli/serve/metrics.js';
 import type { Settings } from '../../../cli/settings.js';
 import { connect } from '../../../src/index.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
-import { builtUrl } from '../../support/paths.js';
-import {
-  eventually,
-  freePorts,
-  KVCTL,
-  NodeProcess,
-  ProcessCluster,
-} from '../../support/processes.js';
 import {
   DEPLOY,
   emptyQueries,
   panelQueries,
   promtool,
 } from '../../features/observability/promtool.js';
-import { kvctl, settingsFor, startStage, type Stage } from '../../support/observed-cluster.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
+import { eventually } from '../../support/eventually.js';
 import { days } from '../../support/identities.js';
-import { askAs, SecureNodes } from '../../support/secure-nodes.js';
+import { InProcessCluster, type InProcessNode } from '../../support/in-process-cluster.js';
+import { kvctl, KVCTL } from '../../support/kvctl.js';
+import { builtUrl } from '../../support/paths.js';
+import { freePorts } from '../../support/ports.js';
+import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
+import { askAs, settingsFor } from '../../support/unary-calls.js';
 
 /** These also depend on how busy the machine is. */
 const BY_TIMING = ['Slow', 'DiskSlow', 'Overloaded'];
@@ -79,61 +75,61 @@ function put({ endpoints }: Pick<Settings, 'endpoints'>, key = KEY): Promise<unk
 
 type Scene = [
   name: string,
-  provoke: (nodes: Stage['nodes']) => unknown,
+  provoke: (n2: InProcessNode, n3: InProcessNode) => unknown,
   found: string[],
   alerts: string[],
 ];
 
 test.each<Scene>([
   ['nothing', () => {}, [], []],
-  [
-    'a node that is down',
-    ([, , n3]) => n3.running.stop(),
-    ['n3 does not run', 'n1 owes n3'],
-    ['NodeDown'],
-  ],
+  ['a node that is down', (_, n3) => n3.stop(), ['n3 does not run', 'n1 owes n3'], ['NodeDown']],
   [
     'two nodes down',
-    ([, n2, n3]) => Promise.all([n2.running.stop(), n3.running.stop()]),
+    (n2, n3) => Promise.all([n2.stop(), n3.stop()]),
     ['n2 does not run', 'n3 does not run'],
     ['NodeDown', 'NoMajority', 'Errors'],
   ],
   [
     'a one-way cut',
-    async ([, n2]) => {
+    async (n2) => {
       n2.inject({ dropTo: ['n3'] });
       // Doctor knows of an injected cut at once, but the metrics only when a node has noticed it.
-      const states = async () => (await n2.running.status()).peers.map(({ state }) => state);
+      const states = async () => (await n2.status()).peers.map(({ state }) => state);
       await expect.poll(states, { timeout: 40_000 }).not.toEqual(['connected', 'connected']);
     },
     ['n3 hears nothing from n2'],
     ['LinkDown'],
   ],
-  ['a slow network', ([, , n3]) => n3.inject({ delayMs: 80 }), ['network-slow'], []],
+  ['a slow network', (_, n3) => n3.inject({ delayMs: 80 }), ['network-slow'], []],
   [
     'a wrong clock',
-    ([, , n3]) => n3.inject({ skewMs: 2_000 }),
+    (_, n3) => n3.inject({ skewMs: 2_000 }),
     ['n3 is 2 s ahead. It coordinates no'],
     ['ClockOff', 'NotServing'],
   ],
-  ['a full disk', ([, , n3]) => (n3.isFull = true), ['disk of n3 takes no writes'], ['NotServing']],
+  [
+    'a full disk',
+    (_, n3) => (n3.disk.isFull = true),
+    ['disk of n3 takes no writes'],
+    ['NotServing'],
+  ],
   [
     'a disk that hangs',
-    ([, , n3]) => (n3.isHung = true),
+    (_, n3) => (n3.disk.isHung = true),
     ['"disk-hangs","node":"n3","fails":true', '2 of 3 replicas'],
     ['DiskHangs'],
   ],
   [
     'slow disks',
-    ([, n2, n3]) => (n2.syncMs = n3.syncMs = 300),
+    (n2, n3) => (n2.disk.syncMs = n3.disk.syncMs = 300),
     ['A sync takes n3'],
     ['Slow', 'DiskSlow'],
   ],
   [
     'a rebuild that is stuck',
-    async ([, n2, n3]) => {
-      await Promise.all([n2.running.stop(), n3.running.stop()]);
-      n3.disk = memoryStoreOpener();
+    async (n2, n3) => {
+      await Promise.all([n2.stop(), n3.stop()]);
+      n3.disk.wipe();
       await n3.start();
     },
     ['n3 cannot serve before n2 runs'],
@@ -141,19 +137,19 @@ test.each<Scene>([
   ],
   [
     'a stranger at the address of a member',
-    async ([, , n3]) => {
-      await n3.running.stop();
-      n3.disk = memoryStoreOpener();
+    async (_, n3) => {
+      await n3.stop();
+      n3.disk.wipe();
       await n3.start({ cluster: 'other' });
     },
     ['wrong-address'],
     ['NodeDown'],
   ],
 ])('doctor and the alerts report %s', async (_, provoke, found, alerts) => {
-  await using stage = await startStage();
+  await using stage = await InProcessCluster.start(3, { inMemory: true });
   const settings = settingsFor(stage.endpoints.slice(0, 1));
   await put(stage);
-  await provoke(stage.nodes);
+  await provoke(stage.node('n2'), stage.node('n3'));
   repeat((count) => put(stage, Buffer.from(`k${count}`)));
   await doctorNames(settings, ...found);
   const first = await reportNodes(settings);
@@ -168,25 +164,25 @@ test.each<Scene>([
 });
 
 test('slow explains an untraced put by its commit, and promtool accepts the metrics', async () => {
-  await using stage = await startStage();
+  await using stage = await InProcessCluster.start(3, { inMemory: true });
   await using kv = await connect({ endpoints: stage.endpoints, timeoutMs: 30_000 });
-  stage.nodes[2].syncMs = 1_000;
+  stage.node('n3').disk.syncMs = 1_000;
   await kv.put('k', 'v', { consistency: 'ALL' });
-  stage.nodes[2].syncMs = 0;
+  stage.node('n3').disk.syncMs = 0;
   const { rows } = await readSlow(stage.settings, await reportNodes(stage.settings), { limit: 1 });
   expect(rows).toMatchObject([{ waitedFor: ['n3'] }]);
   // A put that waits so long is hedged, and its attempts may share the commit.
   expect(rows[0]?.commit?.writes).toBeGreaterThan(0);
   expect(rows[0]?.events.map(({ event }) => event)).toContain('disk.slow');
-  const text = metricsText(await stage.nodes[2].running.status());
+  const text = metricsText(await stage.node('n3').status());
   expect(await promtool(['check', 'metrics'], text)).toBe('');
 });
 
 test('doctor names a hot key, and a client that overloads a node', async () => {
-  await using stage = await startStage();
+  await using stage = await InProcessCluster.start(3, { inMemory: true });
   const closing = new AbortController();
   const options = { signal: closing.signal, consistency: 'ONE', timeoutMs: 60_000 } as const;
-  for (const node of stage.nodes) node.syncMs = 1_000;
+  for (const node of stage.nodes) node.disk.syncMs = 1_000;
   for (let client = 0; client < 12; client++) {
     const kv = await connect({ endpoints: stage.endpoints });
     onTestFinished(() => kv.close());
@@ -197,7 +193,7 @@ test('doctor names a hot key, and a client that overloads a node', async () => {
   await doctorNames(stage.settings, 'requests are for k', 'has the most requests in flight')
     .then(() => alertFires(stage.settings, 'Overloaded'))
     .finally(() => closing.abort());
-  for (const node of stage.nodes) node.syncMs = 0;
+  for (const node of stage.nodes) node.disk.syncMs = 0;
 });
 
 test('doctor names a process that hangs, its pause afterwards, and a lack of file handles', async () => {
@@ -206,12 +202,12 @@ test('doctor names a process that hangs, its pause afterwards, and a lack of fil
   const n3 = cluster.node('n3');
   await n3.stop();
   n3.launch('ulimit -n 300; exec "$@"');
-  await cluster.connected();
+  await cluster.ready();
   n3.signal('SIGSTOP');
   await doctorNames(settings, 'n3 answers nobody');
   n3.signal('SIGCONT');
   await doctorNames(settings, 'n3 answered nothing for');
-  await cluster.connected();
+  await cluster.ready();
   for (let i = 0; i < 300; i++) {
     const socket = dial(Number(n3.endpoint.split(':')[1]), '127.0.0.1').on('error', () => {});
     onTestFinished(() => void socket.destroy());
@@ -225,7 +221,7 @@ test('doctor and an alert report a heap that is nearly full', async () => {
   await cluster.node('n1').stop();
   const options = `--max-old-space-size=400 --max-semi-space-size=1 --import=${HARDSHIP}`;
   cluster.node('n1').launch(`NODE_OPTIONS='${options}' exec "$@"`);
-  await cluster.connected();
+  await cluster.ready();
   cluster.node('n1').signal('SIGWINCH');
   await doctorNames(settings, 'memory-low');
   await alertFires(settings, 'Resources');
@@ -239,7 +235,7 @@ test('an hour later, doctor names a stalled upgrade, and replicas that were not 
     await node.stop();
     node.launch(`NODE_OPTIONS=--import=${HARDSHIP} exec "$@"`);
   }
-  await cluster.connected();
+  await cluster.ready();
   expect(JSON.stringify(await diagnose(settings))).not.toMatch(/mixed-releases|replicas-differ/);
   for (const node of cluster.nodes) node.signal('SIGUSR2');
   await doctorNames(settings, 'mixed-releases', 'n2 runs 0.1.0, which cannot tell');
@@ -250,9 +246,9 @@ test('an hour later, doctor names a stalled upgrade, and replicas that were not 
 });
 
 test('alerts report a certificate that ends, and a status in which the disk fills', async () => {
-  await using nodes = await SecureNodes.start(1, { replication: 1 });
-  const identity = new IdentitySource(await nodes.ca.identity('reader', 'cron', days(-90, 2)));
-  const settings = { ...settingsFor(nodes.endpoints), identity };
+  await using secure = await InProcessCluster.start(1, { tls: true, flags: { replication: 1 } });
+  const identity = new IdentitySource(await secure.ca.identity('reader', 'cron', days(-90, 2)));
+  const settings = { ...settingsFor(secure.endpoints), identity };
   await alertFires(settings, 'CertificateEnds');
   const look = await reportNodes(settings, () => sleep(1_000));
   for (const [written, query] of [
@@ -293,7 +289,9 @@ test('the probes of Kubernetes follow a node that joins and leaves', async () =>
     ),
   );
   const change = async (words: string) => {
-    const { code, stderr } = await kvctl(cluster.endpoints, `--timeout 30s cluster ${words}`);
+    const { code, stderr } = await kvctl(`--timeout 30s cluster ${words}`, {
+      endpoints: cluster.endpoints,
+    });
     expect(`${String(code)} ${stderr}`).toMatch(/^0 /);
   };
   expect(await probe('readiness', own)).toBe(false);

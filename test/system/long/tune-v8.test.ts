@@ -7,8 +7,9 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { expect, onTestFinished, test } from 'vitest';
+import { eventually } from '../../support/eventually.js';
 import { built, builtUrl } from '../../support/paths.js';
-import { eventually, freePorts } from '../../support/processes.js';
+import { freePorts } from '../../support/ports.js';
 
 /** A node that is started by `entry`. Only `kvctl.js` tunes V8. */
 async function serve(entry: 'kvctl.js' | 'command-line.js', v8Flags: readonly string[]) {

@@ -2,11 +2,13 @@ import { spawnSync } from 'node:child_process';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
-import { built } from '../../support/paths.js';
-import { eventually, KVCTL, ProcessCluster, type NodeProcess } from '../../support/processes.js';
 import { openTunnel } from '../../features/observability/tunnel.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
 import { RELEASED, RELEASES } from '../../released/releases.js';
+import { eventually } from '../../support/eventually.js';
+import { KVCTL } from '../../support/kvctl.js';
+import { built } from '../../support/paths.js';
+import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 
 /** The exit code, and all that the program printed. */
 function run(...args: string[]): string {
@@ -52,7 +54,7 @@ describe('a cluster of an earlier folder format', () => {
     expect(kvctl('finalize')).toContain('Upgrade all nodes first');
     for (const node of [n1, n2]) {
       await install(node, KVCTL);
-      await cluster.connected();
+      await cluster.ready();
     }
     expect(kvctl('status')).toContain('waits for the new release on n3');
     expect(kvctl('finalize')).toContain('an earlier release still runs on n3');
@@ -66,13 +68,13 @@ describe('a cluster of an earlier folder format', () => {
     n3.launch();
     await eventually('n3 is told what to do', () => n3.log.includes('upgrade n3'));
     await install(n3, KVCTL);
-    await cluster.connected();
+    await cluster.ready();
 
     await install(n3, earlier);
     expect(await n3.ended()).not.toBe(0);
     expect(n3.log).toContain('the data folder has format 5');
     await install(n3, KVCTL);
-    await cluster.connected();
+    await cluster.ready();
     expect(kvctl('status')).not.toContain('Upgrade:');
     expect(run(earlier, 'get', 'k', '--consistency', 'ALL', ...endpoints)).toMatch(/^0: before/);
   });
@@ -86,7 +88,7 @@ test('nodes of 0.3.0 and of today are healthy together, to the kvctl of either',
     cluster.nodes.some(({ log }) => log.includes('the cluster is finalized')),
   );
   await install(cluster.node('n1'), KVCTL);
-  await cluster.connected();
+  await cluster.ready();
   for (const kvctl of [earlier, KVCTL]) {
     const status = run(kvctl, 'cluster', 'status', ...endpoints);
     expect(status).toMatch(/^0: /);

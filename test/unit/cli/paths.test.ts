@@ -1,7 +1,7 @@
 import { beforeAll, expect, test } from 'vitest';
 import { createProgram } from '../../../cli/program.js';
 import { clusterProgram } from '../../../cluster/commands.js';
-import { freePorts } from '../../support/processes.js';
+import { freePorts } from '../../support/ports.js';
 
 const URL = 's3://key:secret@bucket/x';
 let port: string;

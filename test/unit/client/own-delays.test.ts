@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { connect, type KvError, type Kv } from '../../../src/index.js';
 import type { TraceApi } from '../../../src/client/options.js';
-import { ProcessCluster } from '../../support/processes.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 import { FakeCluster } from './fake-cluster.js';
 import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
 

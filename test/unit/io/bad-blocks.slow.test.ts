@@ -13,7 +13,8 @@ import { recordKey, WHOLE_STORE } from '../../../src/replica/store/layout.js';
 import { IDENTITY_KEY, INCARNATION_KEY } from '../../../src/replica/store/meta.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { damageBlock, newestBlockOf, spoil } from '../../support/damaged-block.js';
-import { eventually, freePorts } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { freePorts } from '../../support/ports.js';
 import { seededRandom } from '../../support/seeded-random.js';
 
 const PATIENT = { timeoutMs: 40_000, connectTimeoutMs: 40_000 };

@@ -11,7 +11,7 @@ import { tablesIn } from '../../../src/io/level/level-parts.js';
 import { markOrdered } from '../../../src/io/level/version-order.js';
 import { StoreError, type ExpectedPrefix } from '../../../src/io/ports/store.js';
 import { anonymousMemoryBytes } from '../../../src/io/resources.js';
-import { eventually } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
 
 const MB = 1024 * 1024;
 const KEYS = 1_000;

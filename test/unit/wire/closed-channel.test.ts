@@ -12,7 +12,8 @@ import { systemRandom, type Random } from '../../../src/io/ports/random.js';
 import { ChannelClient } from '../../../src/wire/channel/channel-client.js';
 import { NodeConnection } from '../../../src/wire/connection/node-connection.js';
 import { KV_SERVICE } from '../../../src/wire/messages/services.js';
-import { eventually, freePorts } from '../../support/processes.js';
+import { eventually } from '../../support/eventually.js';
+import { freePorts } from '../../support/ports.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { startRawServer } from './raw-server.js';
 

@@ -30,7 +30,7 @@ import {
   type FakeNode,
   type FakeNodeOptions,
 } from '../../support/fake-node.js';
-import { freePorts } from '../../support/processes.js';
+import { freePorts } from '../../support/ports.js';
 
 const PING = { from: 'n9', rumours: [] };
 

@@ -20,7 +20,7 @@ let time: VirtualTime;
 
 beforeEach(async () => {
   node = await startFakeNode();
-  proxy = await TcpProxy.start(node.endpoint);
+  proxy = await TcpProxy.start([node.endpoint]);
   time = createVirtualTime();
 });
 

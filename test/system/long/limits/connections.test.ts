@@ -8,11 +8,13 @@ import { connect } from '../../../../src/index.js';
 import { openUnaryClient } from '../../../../src/wire/client/unary-client.js';
 import { IdentitySource } from '../../../../src/wire/tls/identity-source.js';
 import { forEachAtOnce } from '../../../../src/maintenance/loop.js';
+import { eventually } from '../../../support/eventually.js';
 import { TestCa } from '../../../support/identities.js';
-import { eventually, freePorts, NodeProcess } from '../../../support/processes.js';
-import { askAs } from '../../../support/secure-nodes.js';
+import { freePorts } from '../../../support/ports.js';
+import { NodeProcess } from '../../../support/process-cluster.js';
 import { accessBytes, codeOf } from '../../../support/set-access.js';
 import { openTcp } from '../../../features/tls/raw-sockets.js';
+import { askAs } from '../../../support/unary-calls.js';
 import { countResults, expectRefusal, TIMEOUTS, times, waitUntilIdle } from './fixture.js';
 
 const folder = mkdtempSync(join(tmpdir(), 'quorate-limits-'));

@@ -1,8 +1,8 @@
 import { expect } from 'vitest';
 import { DEFAULT_TIMEOUT_MS } from '../../../../src/core/limits.js';
 import { KvError } from '../../../../src/index.js';
-import { eventually } from '../../../support/processes.js';
-import { askAs } from '../../../support/secure-nodes.js';
+import { eventually } from '../../../support/eventually.js';
+import { askAs } from '../../../support/unary-calls.js';
 
 export const MIB = 1024 * 1024;
 

@@ -1,6 +1,7 @@
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../../src/index.js';
-import { eventually, ProcessCluster } from '../../../support/processes.js';
+import { eventually } from '../../../support/eventually.js';
+import { ProcessCluster } from '../../../support/process-cluster.js';
 import { countResults, TIMEOUTS, times, waitUntilIdle } from './fixture.js';
 
 /** The default of 10 s, scaled with the timeouts. */

@@ -1,9 +1,10 @@
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../../src/index.js';
 import { openUnaryClient, type UnaryClient } from '../../../../src/wire/client/unary-client.js';
-import { eventually, ProcessCluster } from '../../../support/processes.js';
+import { eventually } from '../../../support/eventually.js';
+import { ProcessCluster } from '../../../support/process-cluster.js';
+import { askAs } from '../../../support/unary-calls.js';
 import { countResults, expectRefusal, MIB, TIMEOUTS, times, waitUntilIdle } from './fixture.js';
-import { askAs } from '../../../support/secure-nodes.js';
 
 let cluster: ProcessCluster;
 let kv: Kv<string>;

@@ -1,8 +1,8 @@
 import { afterAll, afterEach, beforeAll, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../../src/index.js';
-import { ProcessCluster } from '../../../support/processes.js';
-import { askAs } from '../../../support/secure-nodes.js';
+import { ProcessCluster } from '../../../support/process-cluster.js';
 import { collect } from '../../../support/set-access.js';
+import { askAs } from '../../../support/unary-calls.js';
 import { expectRefusal, MIB, TIMEOUTS, times, waitUntilIdle } from './fixture.js';
 
 let cluster: ProcessCluster;

@@ -4,8 +4,9 @@ import { connect, type Kv } from '../../../../src/index.js';
 import { openUnaryClient } from '../../../../src/wire/client/unary-client.js';
 import { builtCheckout, kvctlOf } from '../../../released/checkout.js';
 import { loadModule } from '../../../released/releases.js';
+import { eventually } from '../../../support/eventually.js';
 import { ROOT } from '../../../support/paths.js';
-import { eventually, ProcessCluster, type NodeProcess } from '../../../support/processes.js';
+import { type NodeProcess, ProcessCluster } from '../../../support/process-cluster.js';
 
 const LIMIT = 8_192;
 const WITHIN_MS = 120_000;
@@ -111,7 +112,7 @@ test('a connection has 8,192 watches, which survive a kill and a restart without
 
   await Promise.all(nodes.map((node) => node.stop('SIGKILL')));
   for (const node of nodes) node.launch();
-  await cluster.connected();
+  await cluster.ready();
   await keepWorking(other, users.catchUp());
   await users.expectDelivery(other, 'after a restart');
 

@@ -1,0 +1,61 @@
+import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
+import { eventually } from './eventually.js';
+
+/** A real node, in this process or in another. */
+export interface ObservedNode {
+  readonly id: string;
+  status(): Promise<NodeStatusReport>;
+  /** Shown if a wait fails. */
+  readonly log?: string;
+}
+
+/**
+ * Waits until the nodes are ready: each one serves, and sends requests to all the others. They may
+ * be only a part of their cluster.
+ */
+export function untilReady(nodes: readonly ObservedNode[]): Promise<void> {
+  return untilAll(nodes, (report, { id }) => {
+    if (report.state !== 'serving') return describeState(report);
+    const connected = report.peers.filter(({ state }) => state === 'connected');
+    const missing = nodes.filter(
+      (other) => other.id !== id && !connected.some(({ nodeId }) => nodeId === other.id),
+    );
+    if (missing.length === 0) return undefined;
+    return `is not connected to ${missing.map((other) => other.id).join(', ')}`;
+  });
+}
+
+/** Waits until all the nodes report this state, for tests of nodes that cannot become ready. */
+export function untilState(
+  nodes: readonly ObservedNode[],
+  state: NodeStatusReport['state'],
+): Promise<void> {
+  return untilAll(nodes, (report) => (report.state === state ? undefined : describeState(report)));
+}
+
+function describeState({ state, reason }: NodeStatusReport): string {
+  return reason === '' ? `is ${state}` : `is ${state}: ${reason}`;
+}
+
+/** Polls until no node has a problem. Fails with the last problems, and the logs of those nodes. */
+async function untilAll(
+  nodes: readonly ObservedNode[],
+  findProblem: (report: NodeStatusReport, node: ObservedNode) => string | undefined,
+): Promise<void> {
+  const check = async (node: ObservedNode): Promise<string[]> => {
+    const problem = await node.status().then(
+      (report) => findProblem(report, node),
+      (error: unknown) => `does not respond: ${String(error)}`,
+    );
+    return problem === undefined ? [] : [`${node.id} ${problem}\n${node.log ?? ''}`];
+  };
+  let problems: string[] = [];
+  try {
+    await eventually('the nodes are as expected', async () => {
+      problems = (await Promise.all(nodes.map(check))).flat();
+      return problems.length === 0;
+    });
+  } catch (cause) {
+    throw new Error(problems.join('\n'), { cause });
+  }
+}
