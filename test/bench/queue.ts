@@ -8,16 +8,15 @@
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, rmSync } from 'node:fs';
 import { createRequire } from 'node:module';
-import { tmpdir } from 'node:os';
-import { join, resolve } from 'node:path';
+import { resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { connect } from '../../src/index.js';
 import { eventually } from '../support/eventually.js';
 import { freePorts } from '../support/ports.js';
 import { ProcessCluster } from '../support/process-cluster.js';
+import { removeTempFolder, tempFolder } from '../support/temp-folder.js';
 
 interface Contender {
   add(): Promise<unknown>;
@@ -103,7 +102,7 @@ async function bullmq(installedIn: string): Promise<void> {
   const load = createRequire(resolve(installedIn, 'package.json'));
   const { Queue, Worker } = load('bullmq') as { Queue: Part; Worker: Part };
   const connection = { host: '127.0.0.1', port: (await freePorts(1))[0] };
-  const cwd = mkdtempSync(join(tmpdir(), 'quorate-bench-'));
+  const cwd = tempFolder();
   const durable = ['--appendonly', 'yes', '--appendfsync', 'always', '--save', ''];
   const redis = spawn(
     values.redis,
@@ -128,6 +127,6 @@ async function bullmq(installedIn: string): Promise<void> {
   } finally {
     redis.kill();
     await ended;
-    rmSync(cwd, { recursive: true, force: true });
+    removeTempFolder(cwd);
   }
 }

@@ -1,5 +1,4 @@
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Client, credentials } from '@grpc/grpc-js';
 import type { errorView } from '../../cli/failure.js';
@@ -7,6 +6,7 @@ import type { createProgram } from '../../cli/program.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { asIs } from '../../src/wire/messages/services.js';
 import type { openUnaryClient } from '../../src/wire/client/unary-client.js';
+import { removeTempFolder, tempFolder } from '../support/temp-folder.js';
 import { loadModule } from './releases.js';
 import type { Form, ReleasedWire } from './wire-form.js';
 
@@ -99,7 +99,7 @@ async function kvctlFacts(checkout: string, endpoints: string): Promise<string[]
     'cli/program.js',
   );
   const failures = await loadModule<{ errorView: typeof errorView }>(checkout, 'cli/failure.js');
-  const folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+  const folder = tempFolder();
   const prefix = `answers/${Date.now()}/`;
   const file = join(folder, 'lines.jsonl');
   const lines = [
@@ -119,7 +119,7 @@ async function kvctlFacts(checkout: string, endpoints: string): Promise<string[]
     for (const answer of output)
       facts.push(...fieldsOf(answer).map((field) => `kvctl ${command}: ${field}`));
   }
-  rmSync(folder, { recursive: true, force: true });
+  removeTempFolder(folder);
   return facts;
 }
 

@@ -13,11 +13,7 @@ function newDisk(seed = 1): SimDisk {
   return new SimDisk(createStream(seed, 'disk'), { syncMs: 1, readMs: 1, walkMs: 1, openMs: 1 });
 }
 
-describeStore(
-  'the simulated store',
-  () => newDisk().opener(AT_ONCE).open(),
-  async () => {},
-);
+describeStore('the simulated store', () => newDisk().opener(AT_ONCE).open());
 
 function put(store: Store, key: string, sync: boolean): Promise<void> {
   return store.batch().put(Buffer.from(key), Buffer.from('1')).commit({ sync });

@@ -1,19 +1,19 @@
-import { cpSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { cpSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { runInNewContext } from 'node:vm';
-import { afterAll, afterEach, describe, expect, test, vi } from 'vitest';
+import { afterEach, describe, expect, test, vi } from 'vitest';
 import { quorateDriver } from '../../../src/adapters/unstorage.js';
 import * as own from '../../../src/index.js';
 import { built, ROOT } from '../../support/paths.js';
 import { all, INVALID, sharedStore } from '../../support/shared-store.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const at = sharedStore();
 const { bytesCodec, json, jsonCodec, KvError, SagaAbort } = own;
 
 // A second copy of the package. It lies beside the first, so that it finds the dependencies.
-const folder = mkdtempSync(join(ROOT, 'node_modules/.quorate-copy-'));
-afterAll(() => rmSync(folder, { recursive: true }));
+const folder = tempFolder(join(ROOT, 'node_modules'));
 for (const part of ['src', 'proto'])
   cpSync(built(part), join(folder, 'dist', part), { recursive: true });
 writeFileSync(join(folder, 'package.json'), '{ "type": "module" }');

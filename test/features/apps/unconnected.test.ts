@@ -1,7 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
-import { describe, expect, onTestFinished, test } from 'vitest';
+import { describe, expect, test } from 'vitest';
 import { KeyvQuorate } from '../../../src/adapters/keyv.js';
 import { quorateDriver } from '../../../src/adapters/unstorage.js';
 import { createClientThrough } from '../../../src/client/connect-through.js';
@@ -10,6 +7,7 @@ import { startNode } from '../../../src/node/embedded.js';
 import { onStage, type Stage } from '../../sim/stage.js';
 import { freePorts } from '../../support/ports.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
+import { tempFolder } from '../../support/temp-folder.js';
 import { clientOn } from './sim-client.js';
 
 /** A client of `createClient`, whose wall clock is off by `aheadMs`. */
@@ -164,8 +162,7 @@ describe('while no node answers', () => {
     };
     const calls = [kv.put('k', 'v'), all(kv.scan()), kv.queue('q').add(1), kv.session().get('k')];
     await Promise.all(calls.map((call) => expect(call).rejects.toMatchObject(failure)));
-    const data = mkdtempSync(join(tmpdir(), 'quorate-unconnected-'));
-    onTestFinished(() => rmSync(data, { recursive: true }));
+    const data = tempFolder();
     await using node = await startNode({ node: 'n1', members: `n1=${endpoint}`, data });
     await node.ready();
     expect(await kv.get('k', { timeoutMs: 40_000 })).toBeUndefined();

@@ -1,16 +1,16 @@
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { gzipSync } from 'node:zlib';
-import { afterAll, beforeAll, expect, test } from 'vitest';
+import { beforeAll, expect, test } from 'vitest';
 import { backUpToPipe } from '../../../cli/backup/back-up.js';
 import { readChain } from '../../../cli/backup/chain.js';
 import { ABANDONED } from '../../../cli/backup/file-format.js';
 import { withSingleFile } from '../../../cli/backup/single-file.js';
 import { collect } from '../../support/set-access.js';
+import { tempFolder } from '../../support/temp-folder.js';
 import { contentsOf, holdOn, onQuietCluster } from './quiet-cluster.js';
 
-const folder = mkdtempSync(join(tmpdir(), 'quorate-pipe-'));
+const folder = tempFolder();
 let sent = '';
 let contents: Record<string, string>;
 
@@ -34,8 +34,6 @@ beforeAll(() =>
     contents = await contentsOf(kv);
   }),
 );
-
-afterAll(() => rmSync(folder, { recursive: true }));
 
 async function read(bytes: string | Buffer): Promise<object> {
   const found: Record<string, unknown> = {};

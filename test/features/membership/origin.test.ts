@@ -1,14 +1,13 @@
-import { mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterAll, expect, test } from 'vitest';
+import { expect, test } from 'vitest';
 import { CaFolder } from '../../../cli/cert/ca-folder.js';
 import { loadConfig } from '../../../cli/serve/config.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { findOrigin } from '../../../src/node/origin.js';
 import { freePorts } from '../../support/ports.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
-const folder = mkdtempSync(join(tmpdir(), 'quorate-origin-'));
+const folder = tempFolder();
 const configOf = (flags: object) =>
   loadConfig({
     flags: { data: join(folder, 'data'), ...flags },
@@ -16,7 +15,6 @@ const configOf = (flags: object) =>
     file: undefined,
     isTerminal: false,
   });
-afterAll(() => rmSync(folder, { recursive: true, force: true }));
 
 test('a certificate for a new node does not change the first member list', async () => {
   const ca = join(folder, 'ca');

@@ -1,8 +1,7 @@
 import { once } from 'node:events';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { writeFileSync } from 'node:fs';
 import { createServer } from 'node:https';
 import type { AddressInfo } from 'node:net';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { ROOT_CONTEXT, SpanKind, SpanStatusCode, trace } from '@opentelemetry/api';
 import { OTLPTraceExporter } from '@opentelemetry/exporter-trace-otlp-http';
@@ -17,6 +16,7 @@ import { OtlpExporter } from '../../../src/observe/otlp.js';
 import { otlpSettings } from '../../../src/node/otlp-settings.js';
 import type { Span } from '../../../src/wire/messages/reports.js';
 import { TestCa } from '../../support/identities.js';
+import { tempFolder } from '../../support/temp-folder.js';
 import { startCollector } from './collector.js';
 
 const SPAN: Span = {
@@ -172,10 +172,9 @@ test('a collector with its own CA gets the certificate of the client', async () 
   const server = createServer({ key: pem, cert: pem, ca: pem, requestCert: true }, (_, response) =>
     response.end(),
   );
-  const folder = mkdtempSync(join(tmpdir(), 'quorate-otlp-'));
+  const folder = tempFolder();
   onTestFinished(() => {
     server.close().closeAllConnections();
-    rmSync(folder, { recursive: true });
   });
   writeFileSync(join(folder, 'all.pem'), pem);
   await once(server.listen(0, '127.0.0.1'), 'listening');

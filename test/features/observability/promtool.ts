@@ -1,10 +1,10 @@
 import { execFile } from 'node:child_process';
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { running, type Look } from '../../../cli/observe/look.js';
 import { metricsText } from '../../../cli/serve/metrics.js';
 import { ROOT } from '../../support/paths.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 export const DEPLOY = join(ROOT, 'cluster/deploy');
 
@@ -58,14 +58,14 @@ interface RuleTest {
 
 /** Runs a test of the shipped alert rules. Resolves with the failures, or with an empty string. */
 export function testRules(group: RuleTest): Promise<string> {
-  const folder = mkdtempSync(join(tmpdir(), 'quorate-promtool-'));
+  const folder = tempFolder();
   const file = join(folder, 'test.yml');
   const rule_files = [join(DEPLOY, 'alerts.yml')];
   writeFileSync(
     file,
     JSON.stringify({ rule_files, evaluation_interval: group.interval, tests: [group] }),
   );
-  return promtool(['test', 'rules', file]).finally(() => rmSync(folder, { recursive: true }));
+  return promtool(['test', 'rules', file]);
 }
 
 export function panelQueries(): string[] {

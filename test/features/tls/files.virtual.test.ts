@@ -1,14 +1,4 @@
-import {
-  chmodSync,
-  copyFileSync,
-  mkdirSync,
-  mkdtempSync,
-  readFileSync,
-  rmSync,
-  statSync,
-  writeFileSync,
-} from 'node:fs';
-import { tmpdir } from 'node:os';
+import { chmodSync, copyFileSync, mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { inspect } from 'node:util';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
@@ -21,6 +11,7 @@ import { endpointsOf, parseIdentity, type Identity } from '../../../src/wire/tls
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { DAY_MS, TestCa } from '../../support/identities.js';
 import { openIdentity } from '../../../cli/settings.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const MEMBERS = parseSetting('members', 'n1=127.0.0.1:1/a,n2=[::1]:2/b,n3=localhost:3', 'members');
 let home: string;
@@ -37,7 +28,7 @@ const trusts = (one: Identity, other: Identity): boolean =>
   one.roots.some((root) => isSignedBy(other.certificate, root));
 
 beforeEach(async () => {
-  home = mkdtempSync(join(tmpdir(), 'quorate-cert-'));
+  home = tempFolder();
   prod = join(home, 'prod');
   await CaFolder.init(prod, 'prod', MEMBERS);
 });
@@ -45,7 +36,6 @@ beforeEach(async () => {
 afterEach(() => {
   vi.restoreAllMocks();
   vi.unstubAllEnvs();
-  rmSync(home, { recursive: true, force: true });
 });
 
 describe('the folder of a CA', () => {

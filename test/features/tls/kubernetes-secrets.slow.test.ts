@@ -1,14 +1,14 @@
 import { execFile } from 'node:child_process';
-import { copyFileSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { copyFileSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { afterAll, beforeAll, expect, test } from 'vitest';
+import { beforeAll, expect, test } from 'vitest';
 import type { KubernetesSecret } from '../../../cli/cert/kubernetes.js';
 import { parseIdentity } from '../../../src/wire/tls/identity.js';
 import { KVCTL } from '../../support/kvctl.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
-const cwd = mkdtempSync(join(tmpdir(), 'quorate-secrets-'));
+const cwd = tempFolder();
 const MEMBERS =
   'quorate-0=quorate-0.quorate.db.svc:7101/a,quorate-1=quorate-1.quorate.db.svc:7101/b,quorate-2=quorate-2.quorate.db.svc:7101/c';
 
@@ -33,8 +33,6 @@ beforeAll(async () => {
   await cert('init other --members n1=127.0.0.1:1');
   copyFileSync(join(cwd, 'other/admin.pem'), join(cwd, 'prod/foreign.pem'));
 });
-
-afterAll(() => rmSync(cwd, { recursive: true, force: true }));
 
 test('git add ignores a CA folder', async () => {
   await run('git', 'init');

@@ -1,6 +1,5 @@
 import { execFile } from 'node:child_process';
-import { copyFileSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { copyFileSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from 'vitest';
@@ -11,9 +10,10 @@ import { parseIdentity } from '../../../src/wire/tls/identity.js';
 import { eventually } from '../../support/eventually.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 // The tests tell one story, on one folder.
-const cwd = mkdtempSync(join(tmpdir(), 'quorate-renewal-'));
+const cwd = tempFolder();
 const prod = join(cwd, 'prod');
 const nodes: RunningNode[] = [];
 let at: string[];
@@ -38,7 +38,6 @@ beforeAll(async () => {
 
 afterAll(async () => {
   await Promise.all(nodes.map((node) => node.stop()));
-  rmSync(cwd, { recursive: true, force: true });
 });
 
 test('a node is certified for a new address, and keeps its zone', async () => {

@@ -1,6 +1,7 @@
-import { mkdtempSync, readFileSync, realpathSync } from 'node:fs';
+import { readFileSync, realpathSync } from 'node:fs';
 import { join } from 'node:path';
 import { ROOT } from '../../support/paths.js';
+import { tempFolder } from '../../support/temp-folder.js';
 import type { Host } from './host.js';
 import type { Network } from './network.js';
 import type { Program } from './program.js';
@@ -32,7 +33,7 @@ export class Container {
   ) {}
 
   static async create(network: Network, host: Host, confinement: Confinement): Promise<Container> {
-    const root = mkdtempSync(join(network.folder, 'root-'));
+    const root = tempFolder(network.folder);
     const installed = `.${PREFIX}/lib/node_modules/quorate`;
     const mounts = confinement.mounts.map(
       ({ folder, at, isReadOnly }) => `folder ${folder} .${at} ${isReadOnly ? 'ro' : 'rw'}`,

@@ -3,7 +3,7 @@ import { dirname, join } from 'node:path';
 import { expect, test } from 'vitest';
 import { parse, parseAllDocuments } from 'yaml';
 import { eventually } from '../../support/eventually.js';
-import { kvctl, KVCTL } from '../../support/kvctl.js';
+import { KVCTL } from '../../support/kvctl.js';
 import { startHaproxy } from './balancers.js';
 import { Client } from './client.js';
 import { Container, readImage, shipped } from './container.js';

@@ -1,8 +1,8 @@
-import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { chmodSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { eventually } from '../../support/eventually.js';
 import { ROOT } from '../../support/paths.js';
+import { removeTempFolder, tempFolder } from '../../support/temp-folder.js';
 import { Host } from './host.js';
 import type { Program } from './program.js';
 
@@ -38,7 +38,7 @@ export type Mend = () => Promise<void>;
  */
 export class Network implements AsyncDisposable {
   /** For files of the hosts, which all see it. It is removed with the network. */
-  readonly folder = mkdtempSync(join(tmpdir(), 'quorate-hosts-'));
+  readonly folder = tempFolder();
   readonly #hosts: Host[] = [];
   readonly #names = new Map<string, readonly Host[]>();
   readonly #rules = new Set<{ readonly text: string }>();
@@ -167,7 +167,7 @@ export class Network implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await Promise.all([...this.#hosts, this.router].map((host) => host.remove()));
-    rmSync(this.folder, { recursive: true, force: true });
+    removeTempFolder(this.folder);
   }
 
   async #startRouter(): Promise<void> {

@@ -1,21 +1,18 @@
 import { execFile } from 'node:child_process';
-import { mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
 import { placesOf, type LocalLayout } from '../../../cluster/state/layout.js';
 import { findTakenPort } from '../../../cluster/node-process.js';
 import { readState } from '../../../cluster/state/state.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 // Runs the cluster script as people do, but on other ports and in another folder. Each test file
 // that imports this has a cluster of its own.
 
-export const folder = mkdtempSync(join(tmpdir(), 'quorate-cluster-'));
+export const folder = tempFolder();
 export const layout: LocalLayout = { nodeCount: 3, basePort: await freePorts(3) };
 
 export async function cleanUp(): Promise<void> {
   await script('wipe', '--yes');
-  rmSync(folder, { recursive: true, force: true });
 }
 
 interface Run {

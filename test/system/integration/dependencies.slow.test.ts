@@ -1,10 +1,10 @@
 import { spawnSync } from 'node:child_process';
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { existsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { expect, onTestFinished, test } from 'vitest';
+import { expect, test } from 'vitest';
 import { KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 /** A script for `node --require` that rewrites the source of a package as it is loaded. */
 function rewriting(library: string, from: string, to: string): string {
@@ -24,8 +24,7 @@ test.each([
   ['@grpc/grpc-js', 'nextCall', 'innerCall'],
   ['@grpc/grpc-js', 'incomingEncoding', 'encoding'],
 ])('a node refuses to start if %s has changed %s to %s', async (library, from, to) => {
-  const folder = mkdtempSync(join(tmpdir(), 'quorate-dependencies-'));
-  onTestFinished(() => rmSync(folder, { recursive: true }));
+  const folder = tempFolder();
   const [script, data] = [join(folder, 'rewrite.cjs'), join(folder, 'data')];
   writeFileSync(script, rewriting(library, from, to));
   const members = `n1=127.0.0.1:${(await freePorts(1))[0]}`;

@@ -5,28 +5,24 @@ import {
   chownSync,
   copyFileSync,
   linkSync,
-  mkdtempSync,
   readdirSync,
-  rmSync,
   statSync,
   utimesSync,
   writeFileSync,
 } from 'node:fs';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Level } from 'level';
-import { afterAll, expect, test } from 'vitest';
+import { expect, test } from 'vitest';
 import { startNode } from '../../../src/node/embedded.js';
 import { connect } from '../../../src/index.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { builtUrl } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
-const folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+const folder = tempFolder();
 const PATIENT = { timeoutMs: 40_000, connectTimeoutMs: 40_000 };
-
-afterAll(() => rmSync(folder, { recursive: true, force: true }));
 
 test('three embedded nodes are a cluster, and a stopped one frees its port and folder', async () => {
   const members = (await freePorts(3)).map((port, i) => `n${i + 1}=127.0.0.1:${port}`);
@@ -60,7 +56,7 @@ test.each([
 });
 
 test('kvctl dev serves without configuration, and leaves no files', async () => {
-  const TMPDIR = mkdtempSync(join(folder, 'tmp-'));
+  const TMPDIR = tempFolder(folder);
   const port = `${(await freePorts(1))[0]}`;
   const env = { ...process.env, TMPDIR };
   const dev = spawn(process.execPath, [KVCTL, 'dev', '--port', port], { env, stdio: 'ignore' });

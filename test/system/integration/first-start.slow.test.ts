@@ -1,12 +1,11 @@
 import { execFileSync } from 'node:child_process';
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { readFileSync } from 'node:fs';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 /** These warnings depend on how busy the machine is. */
 const BY_TIMING = /"event":"(?:node\.blocked|disk\.slow)"/;
@@ -17,14 +16,13 @@ let members: string;
 const started: NodeProcess[] = [];
 
 beforeEach(async () => {
-  folder = mkdtempSync(join(tmpdir(), 'quorate-first-start-'));
+  folder = tempFolder();
   endpoints = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
   members = endpoints.map((endpoint, at) => `n${at + 1}=${endpoint}/z${at}`).join();
 });
 
 afterEach(async () => {
   await Promise.all(started.splice(0).map((node) => node.stop('SIGKILL')));
-  rmSync(folder, { recursive: true });
 });
 
 function kvctl(line: string): string {

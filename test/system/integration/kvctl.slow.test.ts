@@ -1,8 +1,7 @@
 import { spawn, type ChildProcessByStdio } from 'node:child_process';
 import { once } from 'node:events';
-import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { Readable, Writable } from 'node:stream';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
@@ -12,6 +11,7 @@ import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 // Runs the built kvctl as people do, on three real nodes, and checks its output and exit codes.
 
@@ -23,7 +23,7 @@ let folder: string;
 let kv: Kv<string>;
 
 beforeAll(async () => {
-  folder = mkdtempSync(join(tmpdir(), 'quorate-kvctl-'));
+  folder = tempFolder();
   cluster = await ProcessCluster.start(3);
   kv = await connect({ endpoints: cluster.endpoints });
 });
@@ -31,7 +31,6 @@ beforeAll(async () => {
 afterAll(async () => {
   await kv.close();
   await cluster[Symbol.asyncDispose]();
-  rmSync(folder, { recursive: true, force: true });
 });
 
 interface Ended {

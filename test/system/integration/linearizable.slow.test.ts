@@ -1,7 +1,6 @@
 import { execFile, spawn, type ChildProcessByStdio } from 'node:child_process';
 import { once } from 'node:events';
-import { existsSync, mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Readable } from 'node:stream';
 import { promisify } from 'node:util';
@@ -11,6 +10,7 @@ import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 // Uses LINEARIZABLE commands on three real nodes, from several processes at once.
 
@@ -23,7 +23,7 @@ let folder: string;
 let kv: Kv<string>;
 
 beforeAll(async () => {
-  folder = mkdtempSync(join(tmpdir(), 'quorate-linearizable-'));
+  folder = tempFolder();
   cluster = await ProcessCluster.start(3);
   kv = await connect({ endpoints: cluster.endpoints });
 });
@@ -31,7 +31,6 @@ beforeAll(async () => {
 afterAll(async () => {
   await kv.close();
   await cluster[Symbol.asyncDispose]();
-  rmSync(folder, { recursive: true, force: true });
 });
 
 type Kvctl = ChildProcessByStdio<null, Readable, Readable>;

@@ -1,9 +1,9 @@
 import { execFileSync, spawnSync } from 'node:child_process';
-import { cpSync, mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { cpSync, readFileSync, symlinkSync } from 'node:fs';
 import { dirname, join, normalize } from 'node:path';
 import { beforeAll, describe, expect, test } from 'vitest';
 import { built, ROOT } from '../../support/paths.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const MANIFEST = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as {
   exports: Record<string, { types: string; default: string }>;
@@ -29,10 +29,9 @@ describe('the package that npm pack makes', () => {
     const own = pack.files.filter(({ path }) => !path.startsWith('node_modules/'));
     files = own.map(({ path }) => path);
     bytes = own.reduce((sum, { size }) => sum + size, 0);
-    copy = mkdtempSync(join(tmpdir(), 'quorate-package-'));
+    copy = tempFolder();
     for (const file of files) cpSync(join(ROOT, file), join(copy, file));
     symlinkSync(join(ROOT, 'node_modules'), join(copy, 'node_modules'), 'junction');
-    return () => rmSync(copy, { recursive: true });
   });
 
   test('contains only code, the proto file, pages, examples, files to deploy, licence and manifest', () => {

@@ -1,5 +1,4 @@
-import { existsSync, mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
 import { connect } from '../../../src/index.js';
@@ -7,15 +6,15 @@ import { memoryLimitBytes } from '../../../src/io/resources.js';
 import { eventually } from '../../support/eventually.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 test('a node that waits for its seeds answers health checks, and stops on SIGTERM', async () => {
-  const data = mkdtempSync(join(tmpdir(), 'quorate-serve-'));
+  const data = tempFolder();
   const [own, seed, metrics] = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
   const args = `--node n4 --listen ${own} --seeds ${seed} --metrics-port ${metrics}`.split(' ');
   const node = new NodeProcess('n4', `${own}`, [...args, '--data', data]);
   onTestFinished(async () => {
     await node.stop('SIGKILL');
-    rmSync(data, { recursive: true });
   });
   node.launch('QUORATE_DATA=elsewhere QUORATE_SEED=x QUORATE_MEMORY=64GiB exec "$@"');
   await eventually('it seeks', () => node.log.includes('members.seeking'));

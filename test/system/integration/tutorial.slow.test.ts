@@ -1,12 +1,11 @@
 import { execFile } from 'node:child_process';
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { readFileSync } from 'node:fs';
 import { expect, onTestFinished, test } from 'vitest';
 import { findTakenPort } from '../../../cluster/node-process.js';
 import { placesOf } from '../../../cluster/state/layout.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 /** What differs between runs, and what stands for it when outputs are compared. */
 const VARYING: readonly (readonly [RegExp, string])[] = [
@@ -40,7 +39,7 @@ async function freeBasePort(): Promise<number> {
 }
 
 test('each command of the tutorial prints what the page shows', async () => {
-  const folder = mkdtempSync(join(tmpdir(), 'quorate-tutorial-'));
+  const folder = tempFolder();
   const basePort = await freeBasePort();
   const moved = (text: string) =>
     text.replaceAll(/:710([123])/g, (_, at: string) => `:${basePort + Number(at) - 1}`);
@@ -61,7 +60,6 @@ test('each command of the tutorial prints what the page shows', async () => {
     });
   onTestFinished(async () => {
     await run('npm run -s cluster -- wipe --yes');
-    rmSync(folder, { recursive: true, force: true });
   });
 
   const page = moved(readFileSync('src/client/docs/tutorial.md', 'utf8'));

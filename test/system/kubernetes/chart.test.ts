@@ -1,8 +1,7 @@
 // Renders the chart with Helm. These tests need no API server.
 
 import { execFile, execFileSync, spawnSync } from 'node:child_process';
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { expect, onTestFinished, test } from 'vitest';
@@ -13,6 +12,7 @@ import { eventually } from '../../support/eventually.js';
 import { TestCa } from '../../support/identities.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const CHART = 'cluster/deploy/chart';
 const IMAGE = 'image=registry.example/quorate';
@@ -274,11 +274,10 @@ test('nodes with the cert-manager settings form a cluster, and a fourth can join
   expect(resources['Certificate/quorate-shop']?.uris).toEqual(['quorate://prod/writer/shop']);
   expect(resources['Certificate/quorate-backup']?.uris).toEqual(['quorate://prod/reader/backup']);
 
-  const folder = mkdtempSync(join(tmpdir(), 'quorate-chart-'));
+  const folder = tempFolder();
   const nodes: RunningNode[] = [];
   onTestFinished(async () => {
     await Promise.all(nodes.map((node) => node.stop()));
-    rmSync(folder, { recursive: true, force: true });
   });
   const { volumes, containers } = podOf(resources, 'StatefulSet/quorate');
   const ca = await TestCa.create();

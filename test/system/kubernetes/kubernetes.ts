@@ -1,5 +1,4 @@
-import { mkdtempSync } from 'node:fs';
-import { join } from 'node:path';
+import { tempFolder } from '../../support/temp-folder.js';
 import type { Host } from '../hosts/host.js';
 import type { Network } from '../hosts/network.js';
 import type { Api } from './api.js';
@@ -41,7 +40,7 @@ export class Kubernetes {
 
   static async start(network: Network): Promise<Kubernetes> {
     const host = await network.add('control');
-    const folder = mkdtempSync(join(network.folder, 'control-'));
+    const folder = tempFolder(network.folder);
     return new Kubernetes(network, host, await startControlPlane(host, folder));
   }
 

@@ -1,7 +1,6 @@
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { appendFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { appendFileSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { afterAll, beforeAll, expect, test } from 'vitest';
@@ -9,10 +8,11 @@ import { eventually } from '../../support/eventually.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 // The tests tell one story, on one cluster.
 const MARK = 'hunter2marked';
-const folder = mkdtempSync(join(tmpdir(), 'quorate-access-'));
+const folder = tempFolder();
 const fileOf = (name: string): string => join(folder, 'prod', `${name}.pem`);
 let nodes: NodeProcess[] = [];
 let metricsPorts: number[];
@@ -74,7 +74,6 @@ beforeAll(async () => {
 
 afterAll(async () => {
   await Promise.all(nodes.map((node) => node.stop('SIGKILL')));
-  rmSync(folder, { recursive: true, force: true });
 });
 
 test('a role is in force on all nodes when kvctl role set ends', async () => {

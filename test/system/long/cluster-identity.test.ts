@@ -1,5 +1,3 @@
-import { mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect } from '../../../src/index.js';
@@ -8,6 +6,7 @@ import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { eventually } from '../../support/eventually.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 let folder: string;
 let ports: number[];
@@ -64,13 +63,12 @@ async function startThree(name: string, places: readonly number[]): Promise<Node
 }
 
 beforeAll(async () => {
-  folder = mkdtempSync(join(tmpdir(), 'quorate-identity-'));
+  folder = tempFolder();
   ports = await freePorts(7);
 });
 
 afterAll(async () => {
   await Promise.all(running.map((node) => node.stop('SIGKILL')));
-  rmSync(folder, { recursive: true, force: true });
 });
 
 describe('a node that is started with wrong addresses', { timeout: TIMEOUT_MS }, () => {

@@ -1,10 +1,10 @@
 import { spawnSync } from 'node:child_process';
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { afterAll, beforeAll, expect, test } from 'vitest';
+import { beforeAll, expect, test } from 'vitest';
 import { ROOT } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 // The packed package in a project of its own, with the libraries that its adapters are for, and
 // with the frameworks and test runners in which programs use it.
@@ -302,7 +302,7 @@ process.exit();
 `,
 };
 
-const app = mkdtempSync(join(tmpdir(), 'quorate-ecosystem-'));
+const app = tempFolder();
 
 function run(command: string, ...args: string[]): string {
   const env = { ...process.env, NO_COLOR: '1', NEXT_TELEMETRY_DISABLED: '1' };
@@ -322,8 +322,6 @@ beforeAll(() => {
   const quietly = ['--prefer-offline', '--ignore-scripts', '--no-audit', '--no-fund'];
   run('npm', 'install', ...quietly, `./${packed}`, ...LIBRARIES);
 });
-
-afterAll(() => rmSync(app, { recursive: true, force: true }));
 
 test("the adapter for keyv passes keyv's own tests", () => {
   writeFileSync(join(app, 'keyv.test.js'), KEYV);

@@ -4,21 +4,19 @@ import {
   cpSync,
   existsSync,
   mkdirSync,
-  mkdtempSync,
   readdirSync,
   readFileSync,
   realpathSync,
-  rmSync,
   writeFileSync,
 } from 'node:fs';
 import { createRequire } from 'node:module';
-import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { pathToFileURL } from 'node:url';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { beforeAll, describe, expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { ROOT } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const PROGRAM = `
 import { connect } from 'quorate';
@@ -88,11 +86,9 @@ describe('installed into an empty folder', () => {
   let packed: string;
 
   beforeAll(() => {
-    folder = mkdtempSync(join(tmpdir(), 'quorate-install-'));
+    folder = tempFolder();
     packed = run(ROOT, 'npm', 'pack', '--silent', '--pack-destination', folder).trim();
   });
-
-  afterAll(() => rmSync(folder, { recursive: true, force: true }));
 
   test.each(['from a package', 'from a git URL'])('%s, it serves and is used', async (way) => {
     const app = join(folder, way.replaceAll(' ', '-'));

@@ -1,5 +1,4 @@
-import { cpSync, mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { cpSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { connect } from '../../../src/index.js';
@@ -8,19 +7,19 @@ import { eventually } from '../../support/eventually.js';
 import { kvctl } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 let folder: string;
 let ports: number[];
 const running: NodeProcess[] = [];
 
 beforeEach(async () => {
-  folder = mkdtempSync(join(tmpdir(), 'quorate-moved-'));
+  folder = tempFolder();
   ports = await freePorts(9);
 });
 
 afterEach(async () => {
   await Promise.all(running.splice(0).map((node) => node.stop('SIGKILL')));
-  rmSync(folder, { recursive: true, force: true });
 });
 
 const at = (place: number): string => `127.0.0.1:${ports[place] ?? 0}`;

@@ -1,14 +1,14 @@
 import { spawnSync } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'node:fs';
 import { connect, createServer } from 'node:net';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { openUnaryClient, type UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { eventually } from '../../support/eventually.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 
@@ -32,13 +32,12 @@ const serves = (): Promise<void> =>
   });
 
 beforeEach(() => {
-  folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+  folder = tempFolder();
 });
 
 afterEach(async () => {
   await node.stop('SIGKILL');
   client.close();
-  rmSync(folder, { recursive: true, force: true });
 });
 
 describe('a node keeps running', () => {

@@ -1,19 +1,19 @@
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { copyFileSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { copyFileSync, mkdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
+import { beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 // Runs the programs of proto/examples with Debian's packages, which .ci/run names.
 
 const PYTHON = process.env['PYTHON'] ?? '/usr/bin/python3';
-const top = mkdtempSync(join(tmpdir(), 'quorate-languages-'));
+const top = tempFolder();
 const folder = join(top, 'src/example');
 const env = {
   ...process.env,
@@ -41,11 +41,10 @@ beforeAll(async () => {
   }
   await run('go', 'build', '-o', 'client');
 });
-afterAll(() => rmSync(top, { recursive: true, force: true }));
 
 /** Three nodes that end with the test. Resolves when all of them take writes. */
 async function startNodes(security: 'TLS' | 'no TLS') {
-  const data = mkdtempSync(join(top, 'nodes-'));
+  const data = tempFolder(top);
   const endpoints = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
   const members = endpoints.map((endpoint, at) => `n${at + 1}=${endpoint}`).join(',');
   const identityOf = (name: string) => (security === 'TLS' ? `${data}/ca/${name}.pem` : '');

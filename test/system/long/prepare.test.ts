@@ -5,15 +5,14 @@ import {
   copyFileSync,
   existsSync,
   mkdirSync,
-  mkdtempSync,
   readFileSync,
   rmSync,
   statSync,
   writeFileSync,
 } from 'node:fs';
-import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
-import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { beforeEach, describe, expect, test } from 'vitest';
+import { tempFolder } from '../../support/temp-folder.js';
 
 // Runs the real script in a small made-up repository, where npm, the compiler and the generators
 // are stand-ins. Each test begins with a repository that has been built once.
@@ -66,7 +65,7 @@ let house = '';
 let firstRuns: string[];
 
 beforeEach(async () => {
-  house = mkdtempSync(join(tmpdir(), 'quorate-house-'));
+  house = tempFolder();
   write('package.json', '{}');
   write('tsconfig.json', '{}');
   write('proto/quorate.proto', 'syntax');
@@ -89,10 +88,6 @@ beforeEach(async () => {
   const { code, stdout } = await prepare();
   if (code !== 0 || stdout !== '') throw new Error(`exit code ${code}, stdout: ${stdout}`);
   firstRuns = runs();
-});
-
-afterEach(() => {
-  rmSync(house, { recursive: true, force: true });
 });
 
 describe('preparing a clone', () => {

@@ -1,13 +1,13 @@
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterEach, beforeEach, expect, test, vi, type MockInstance } from 'vitest';
 import { connect, type ConnectOptions } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const PATIENT = { timeoutMs: 60_000, connectTimeoutMs: 60_000 };
 const running = new Set<ChildProcess>();
@@ -15,7 +15,7 @@ let folder: string;
 let warn: MockInstance;
 
 beforeEach(() => {
-  folder = mkdtempSync(join(tmpdir(), 'quorate-replaced-'));
+  folder = tempFolder();
   warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
 });
 
@@ -103,7 +103,7 @@ async function threeNodes(tls: boolean) {
         ? ['--identity', join(certs, `${id}.pem`)]
         : ['--node', id, '--members', members, '--cluster', cluster]),
       '--data',
-      mkdtempSync(join(folder, id)),
+      tempFolder(folder),
     );
   const identity = tls ? join(certs, 'admin.pem') : '';
   return { options: { endpoints, identity }, startEmpty };

@@ -1,6 +1,5 @@
 import { execFile } from 'node:child_process';
-import { copyFileSync, existsSync, mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { copyFileSync, existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -15,6 +14,7 @@ import { KVCTL } from '../../support/kvctl.js';
 import { built } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
+import { tempFolder } from '../../support/temp-folder.js';
 import { askAs } from '../../support/unary-calls.js';
 
 const PYTHON = process.env['PYTHON'] ?? '/usr/bin/python3';
@@ -37,9 +37,8 @@ await kv.close();`;
 let folder: string;
 
 beforeAll(() => {
-  folder = mkdtempSync(join(tmpdir(), 'quorate-secure-'));
+  folder = tempFolder();
 });
-afterAll(() => rmSync(folder, { recursive: true, force: true }));
 
 async function run(command: string, args: readonly string[], identity = ''): Promise<string> {
   const env = { ...process.env, QUORATE_IDENTITY: identity };

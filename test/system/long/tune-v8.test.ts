@@ -2,25 +2,23 @@
 
 import { execFile, spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { expect, onTestFinished, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { built, builtUrl } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 /** A node that is started by `entry`. Only `kvctl.js` tunes V8. */
 async function serve(entry: 'kvctl.js' | 'command-line.js', v8Flags: readonly string[]) {
-  const folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+  const folder = tempFolder();
   const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
   const script = built(`cli/${entry}`);
   const settings = ['--node', 'n1', '--members', `n1=${endpoint}`, '--data', join(folder, 'n1')];
   const child = spawn(process.execPath, [...v8Flags, script, 'serve', ...settings]);
   onTestFinished(async () => {
     await stop(child);
-    rmSync(folder, { recursive: true, force: true });
   });
   const node = { endpoint, output: '', stop: () => stop(child) };
   for (const stream of [child.stdout, child.stderr]) {

@@ -1,7 +1,6 @@
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
+import { beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { environmentName, loadConfig, type ConfigSources } from '../../../cli/serve/config.js';
 import { KvError } from '../../../src/core/errors.js';
 import { defaultMemoryBytes, planMemory } from '../../../src/core/memory-plan.js';
@@ -9,16 +8,14 @@ import { memoryLimitBytes } from '../../../src/io/resources.js';
 import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
 import { TestCa } from '../../support/identities.js';
 import { SETTINGS } from '../../../src/node/settings.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const MEMBERS = 'n1=127.0.0.1:7101/z1,n2=127.0.0.1:7102/z2';
 const COMPLETE = { node: 'n1', members: MEMBERS, data: 'data' };
 
 let folder: string;
 beforeAll(() => {
-  folder = mkdtempSync(join(tmpdir(), 'quorate-config-'));
-});
-afterAll(() => {
-  rmSync(folder, { recursive: true });
+  folder = tempFolder();
 });
 
 function load(sources: Partial<ConfigSources>) {

@@ -1,7 +1,6 @@
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { describe, expect, onTestFinished, test } from 'vitest';
+import { describe, expect, test } from 'vitest';
 import { entryOf, type ImportPlan } from '../../../cli/import/import-entry.js';
 import { rejectionLines } from '../../../cli/import/import-progress.js';
 import { checkExpiryFields } from '../../../cli/import/import-run.js';
@@ -10,6 +9,7 @@ import { parseKeyTemplate } from '../../../cli/import/key-template.js';
 import { expiryFieldArgument, expiryIn } from '../../../cli/import/record-expiry.js';
 import { UnusedFields } from '../../../cli/import/unused-fields.js';
 import { openInput } from '../../../cli/input.js';
+import { tempFolder } from '../../support/temp-folder.js';
 import { readInput } from './read-input.js';
 
 const [ttl, expires] = [expiryFieldArgument('ttl'), expiryFieldArgument('expires')];
@@ -124,8 +124,7 @@ describe('an option whose field no record has', () => {
   });
 
   test('is found in a file before the import, but not if the last record has the field', async () => {
-    const folder = mkdtempSync(join(tmpdir(), 'quorate-'));
-    onTestFinished(() => rmSync(folder, { recursive: true }));
+    const folder = tempFolder();
     const check = async (text: string): Promise<void> => {
       const path = join(folder, 'in.jsonl');
       writeFileSync(path, text);

@@ -1,8 +1,8 @@
-import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { beforeEach, describe, expect, test } from 'vitest';
 import { DuplicateKeys, ImportProgress } from '../../../cli/import/import-progress.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 function begin(dedupTable: ImportProgress, ...indexes: number[]): void {
   for (const index of indexes) {
@@ -14,10 +14,8 @@ describe('the progress of an import', () => {
   let folder: string;
 
   beforeEach(() => {
-    folder = mkdtempSync(join(tmpdir(), 'quorate-'));
+    folder = tempFolder();
   });
-
-  afterEach(() => rmSync(folder, { recursive: true }));
 
   const open = () =>
     new ImportProgress({

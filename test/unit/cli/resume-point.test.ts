@@ -1,8 +1,8 @@
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { beforeEach, describe, expect, test } from 'vitest';
 import { readResumePoint, writeResumePoint } from '../../../cli/import/resume-point.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const input = { path: 'cities.json', bytes: 1_000, modifiedMs: 5 };
 const point = { input, plan: '--key {a}', records: 7, byte: 70, rejected: 1 };
@@ -12,11 +12,9 @@ describe('a resume point', () => {
   let file: string;
 
   beforeEach(() => {
-    folder = mkdtempSync(join(tmpdir(), 'quorate-'));
+    folder = tempFolder();
     file = join(folder, 'cities.json.quorate-resume');
   });
-
-  afterEach(() => rmSync(folder, { recursive: true }));
 
   test('is read as it was written', () => {
     expect(readResumePoint(file, input, point.plan)).toBeUndefined();

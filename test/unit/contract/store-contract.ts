@@ -11,15 +11,8 @@ import {
 /** The longest range of keys that the suite uses. */
 const ALL = { gte: Buffer.alloc(0), lt: Buffer.alloc(8, 0xff) };
 
-/**
- * What every store promises. `open` gives a fresh, empty one each time; `dispose` removes what it
- * left.
- */
-export function describeStore(
-  name: string,
-  open: () => Promise<Store>,
-  dispose: () => Promise<void>,
-): void {
+/** What every store promises. `open` gives a fresh, empty one each time. */
+export function describeStore(name: string, open: () => Promise<Store>): void {
   describe(name, () => {
     let store: Store;
 
@@ -29,7 +22,6 @@ export function describeStore(
 
     afterEach(async () => {
       await store.close();
-      await dispose();
     });
 
     const put = (...keys: string[]) => {

@@ -1,7 +1,6 @@
-import { cpSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { cpSync, readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
+import { beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
 import { connect, KvError, type Kv } from '../../../src/index.js';
 import { withoutSuffix } from '../../../src/io/level/field-reader.js';
@@ -16,6 +15,7 @@ import { damageBlock, newestBlockOf, spoil } from '../../support/damaged-block.j
 import { eventually } from '../../support/eventually.js';
 import { freePorts } from '../../support/ports.js';
 import { seededRandom } from '../../support/seeded-random.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const PATIENT = { timeoutMs: 40_000, connectTimeoutMs: 40_000 };
 const KEYS = Array.from({ length: 240 }, (_, i) => `key/${String(i).padStart(3, '0')}`);
@@ -65,7 +65,7 @@ async function refusedKeys(endpoint: string, truth: Truth): Promise<string[]> {
 }
 
 describe('a single node', () => {
-  const root = mkdtempSync(join(tmpdir(), 'quorate-blocks-'));
+  const root = tempFolder();
   const [whole, data] = [join(root, 'whole'), join(root, 'data')];
   const truth: Truth = new Map();
   const older: Truth = new Map();
@@ -89,7 +89,6 @@ describe('a single node', () => {
     await withNode(whole, (kv) => writeRound(kv, truth, 1));
     await withNode(whole, async () => {});
   });
-  afterAll(() => rmSync(root, { recursive: true, force: true }));
 
   test('with any one bad block serves no older value, and loses only the keys of that block', async () => {
     const blocks: { name: string; block: Block; keys: Buffer[] }[] = [];
@@ -164,7 +163,7 @@ describe('a single node', () => {
 });
 
 test('three nodes with a bad block each serve every key at once, and repair themselves', async () => {
-  const root = mkdtempSync(join(tmpdir(), 'quorate-blocks-'));
+  const root = tempFolder();
   let skippedMs = 0;
   vi.spyOn(systemClock, 'monotonicMs').mockImplementation(() => performance.now() + skippedMs);
   const ids = ['n1', 'n2', 'n3'];
@@ -175,7 +174,6 @@ test('three nodes with a bad block each serve every key at once, and repair them
   onTestFinished(async () => {
     await stop();
     vi.restoreAllMocks();
-    rmSync(root, { recursive: true, force: true });
   });
   const restart = async (damage: readonly string[] = []): Promise<void> => {
     await stop();

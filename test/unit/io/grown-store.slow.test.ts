@@ -1,6 +1,5 @@
 import { randomBytes } from 'node:crypto';
-import { mkdtemp, readFile, rm, writeFile } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
+import { readFile, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { Level } from 'level';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
@@ -12,6 +11,7 @@ import { markOrdered } from '../../../src/io/level/version-order.js';
 import { StoreError, type ExpectedPrefix } from '../../../src/io/ports/store.js';
 import { anonymousMemoryBytes } from '../../../src/io/resources.js';
 import { eventually } from '../../support/eventually.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const MB = 1024 * 1024;
 const KEYS = 1_000;
@@ -47,7 +47,7 @@ async function countCompactions(): Promise<number> {
 
 /** A table with all keys, and above it one that overwrites every tenth key and deletes the next. */
 beforeEach(async () => {
-  folder = await mkdtemp(join(tmpdir(), 'quorate-grown-'));
+  folder = tempFolder();
   newest = ALL_KEYS.map((_, i) => (i < KEYS ? randomBytes(1_000) : undefined));
   const database = new LevelDB(folder, { keyEncoding: 'view', valueEncoding: 'view' });
   await database.open();
@@ -69,7 +69,6 @@ beforeEach(async () => {
 
 afterEach(async () => {
   vi.restoreAllMocks();
-  await rm(folder, { recursive: true, force: true });
 });
 
 describe('a store of many write buffers', () => {

@@ -1,12 +1,12 @@
-import { cp, mkdtemp, readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
+import { cp, readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import * as fc from 'fast-check';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { beforeAll, describe, expect, test } from 'vitest';
 import { crc32c } from '../../../src/io/level/crc32c.js';
 import { inspectLog } from '../../../src/io/level/level-log.js';
 import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { seededRandom } from '../../support/seeded-random.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const SEED = { seed: 4, numRuns: 300 };
 
@@ -29,7 +29,7 @@ describe('the log of a LevelDB', () => {
   const ends = new Set<number>([0]);
 
   beforeAll(async () => {
-    folder = await mkdtemp(join(tmpdir(), 'quorate-log-'));
+    folder = tempFolder();
     const random = seededRandom(7);
     const store = await levelStoreOpener(folder).open();
     const name = (await readdir(folder)).find((file) => file.endsWith('.log')) ?? '';
@@ -47,8 +47,6 @@ describe('the log of a LevelDB', () => {
     // As a crash leaves it: a closed one is the same, byte for byte.
     await store.close();
   });
-
-  afterAll(() => rm(folder, { recursive: true, force: true }));
 
   test('is intact as LevelDB wrote it, and empty', () => {
     expect(log.length).toBeGreaterThan(4 * 32_768);
@@ -137,10 +135,8 @@ describe('the log of a LevelDB', () => {
     const copied = () => join(copy, logFile.slice(folder.length + 1));
 
     beforeAll(async () => {
-      copy = await mkdtemp(join(tmpdir(), 'quorate-log-'));
+      copy = tempFolder();
     });
-
-    afterAll(() => rm(copy, { recursive: true, force: true }));
 
     const begin = async () => {
       await rm(copy, { recursive: true, force: true });

@@ -3,7 +3,6 @@ import {
   appendFile,
   cp,
   mkdir,
-  mkdtemp,
   readdir,
   readFile,
   rm,
@@ -11,12 +10,11 @@ import {
   symlink,
   writeFile,
 } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Worker } from 'node:worker_threads';
 import * as fc from 'fast-check';
 import { Level } from 'level';
-import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
+import { beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { correctTable } from '../../../src/io/level/bad-blocks.js';
 import { lockFolder } from '../../../src/io/level/folder-lock.js';
 import { keepLogs } from '../../../src/io/level/kept-logs.js';
@@ -25,6 +23,7 @@ import { badBlocksOf } from '../../../src/io/level/level-table.js';
 import type { Replace } from '../../../src/io/ports/store.js';
 import { builtUrl } from '../../support/paths.js';
 import { seededRandom } from '../../support/seeded-random.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const KEYS = Array.from({ length: 600 }, (_, i) =>
   Buffer.from(`key/${String(i).padStart(5, '0')}`),
@@ -60,7 +59,7 @@ const flip = (bytes: Buffer, bit: number) =>
 
 /** Two tables, of old and of new values, and a log with the last hundred keys. */
 beforeAll(async () => {
-  root = await mkdtemp(join(tmpdir(), 'quorate-opening-'));
+  root = tempFolder();
   folder = join(root, 'data');
   for (const [from, to, isOld] of [
     [0, 600, true],
@@ -83,7 +82,6 @@ async function restore(): Promise<void> {
 }
 
 beforeEach(restore);
-afterAll(() => rm(root, { recursive: true, force: true }));
 
 describe('a folder that a node has', () => {
   test('is refused under every other spelling of its path, until it is released', async () => {

@@ -1,13 +1,13 @@
 import { randomBytes } from 'node:crypto';
-import { mkdtemp, readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
+import { readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { beforeEach, describe, expect, test } from 'vitest';
 import { storeErrorOf } from '../../../src/io/level/level-error.js';
 import { newestLog } from '../../../src/io/level/level-files.js';
 import { levelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
 import { StoreError, type Store } from '../../../src/io/ports/store.js';
 import { anonymousMemoryBytes } from '../../../src/io/resources.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const KEY = Buffer.from('key');
 const VALUE = Buffer.from('value');
@@ -19,10 +19,8 @@ describe('the folder of a LevelDB store', () => {
   let folder = '';
 
   beforeEach(async () => {
-    folder = await mkdtemp(join(tmpdir(), 'quorate-level-'));
+    folder = tempFolder();
   });
-
-  afterEach(() => rm(folder, { recursive: true, force: true }));
 
   test('keeps what was committed when it is opened again', async () => {
     const opener = levelStoreOpener(folder);

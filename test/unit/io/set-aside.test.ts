@@ -1,10 +1,10 @@
-import { cp, mkdtemp, readdir, readFile, rename, rm, truncate, writeFile } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
+import { cp, readdir, readFile, rename, rm, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
+import { beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { storeErrorOf } from '../../../src/io/level/level-error.js';
 import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { listSetAside } from '../../../src/io/level/set-aside.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const keyOf = (i: number): Buffer => Buffer.from(`k${String(i).padStart(3, '0')}`);
 const KEYS = 20;
@@ -23,8 +23,8 @@ describe('a LevelDB store that a power failure has damaged', () => {
   const opener = () => levelStoreOpener(folder, { writeBufferBytes: 64 * 1024 });
 
   beforeAll(async () => {
-    whole = await mkdtemp(join(tmpdir(), 'quorate-whole-'));
-    folder = await mkdtemp(join(tmpdir(), 'quorate-damaged-'));
+    whole = tempFolder();
+    folder = tempFolder();
     const store = await levelStoreOpener(whole, { writeBufferBytes: 64 * 1024 }).open();
     for (let i = 0; i < KEYS; i++) {
       await store.batch().put(keyOf(i), Buffer.alloc(20_000, i)).commit({ sync: true });
@@ -35,11 +35,6 @@ describe('a LevelDB store that a power failure has damaged', () => {
   beforeEach(async () => {
     await rm(folder, { recursive: true, force: true });
     await cp(whole, folder, { recursive: true });
-  });
-
-  afterAll(async () => {
-    await rm(whole, { recursive: true, force: true });
-    await rm(folder, { recursive: true, force: true });
   });
 
   const first = async (kind: RegExp): Promise<string> => {

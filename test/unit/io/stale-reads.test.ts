@@ -1,11 +1,10 @@
 import { randomBytes } from 'node:crypto';
 import { statSync } from 'node:fs';
-import { cp, mkdtemp, readdir, readFile, rm } from 'node:fs/promises';
+import { cp, readdir, readFile, rm } from 'node:fs/promises';
 import { createRequire } from 'node:module';
-import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { setImmediate as turn } from 'node:timers/promises';
-import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
+import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { LevelDB, type Database } from '../../../src/io/level/level-database.js';
 import { newestLog } from '../../../src/io/level/level-files.js';
 import { rangesOfTables } from '../../../src/io/level/level-manifest.js';
@@ -14,6 +13,7 @@ import { SnapshotGate } from '../../../src/io/level/snapshot-gate.js';
 import { unmarkOrdered } from '../../../src/io/level/version-order.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import type { Store } from '../../../src/io/ports/store.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 const MB = 1024 * 1024;
 const key = (name: string) => Buffer.from(name, 'latin1');
@@ -22,9 +22,8 @@ const ALL = { gte: key('a'), lt: key('z') };
 
 let folder = '';
 beforeEach(async () => {
-  folder = await mkdtemp(join(tmpdir(), 'quorate-leveldb-'));
+  folder = tempFolder();
 });
-afterEach(() => rm(folder, { recursive: true, force: true }));
 
 async function openLibrary(writeBufferSize = 16 * MB): Promise<Database> {
   const options = { keyEncoding: 'view', valueEncoding: 'view', maxFileSize: MB, writeBufferSize };

@@ -1,12 +1,10 @@
 import { createCipheriv } from 'node:crypto';
-import { mkdtemp, rm } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
 import { expect } from 'vitest';
 import { rangesOfTables } from '../../../src/io/level/level-manifest.js';
 import { openLevelStore } from '../../../src/io/level/level-opener.js';
 import type { Store, StoreCursor, StoreEntry } from '../../../src/io/ports/store.js';
 import { seededRandom } from '../../support/seeded-random.js';
+import { removeTempFolder, tempFolder } from '../../support/temp-folder.js';
 
 /** The smallest sizes that LevelDB takes, so that a short run has many compactions. */
 const SIZES = { writeBufferBytes: 256 * 1024, fileBytes: 1024 * 1024 };
@@ -43,7 +41,7 @@ export async function runAgainstModel(
   readsBy: 'gets' | 'iterators',
 ): Promise<void> {
   const sizes = { ...SIZES, grownBytes: readsBy === 'gets' ? Infinity : -1 };
-  const folder = await mkdtemp(join(tmpdir(), 'quorate-model-'));
+  const folder = tempFolder();
   const random = seededRandom(seed);
   const below = (bound: number): number => Math.floor(random.fraction() * bound);
   const model: Model = new Map();
@@ -151,7 +149,7 @@ export async function runAgainstModel(
     await expectAll();
   } finally {
     await store.close();
-    await rm(folder, { recursive: true, force: true });
+    removeTempFolder(folder);
   }
 }
 

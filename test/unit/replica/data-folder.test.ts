@@ -1,7 +1,6 @@
-import { mkdtemp, readdir, readFile, rm, writeFile } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
+import { readdir, readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { beforeEach, describe, expect, test } from 'vitest';
 import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { silentLog } from '../../../src/io/ports/log.js';
@@ -21,6 +20,7 @@ import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
 import { RangeScans } from '../../../src/replica/reads/range-scan.js';
 import { Trees } from '../../../src/replica/merkle/trees.js';
 import { seededRandom } from '../../support/seeded-random.js';
+import { tempFolder } from '../../support/temp-folder.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { bytes, IDENTITY, recordOf, scanOf } from './fixtures.js';
 import { FOLDER_FORMAT } from '../../../src/replica/store/folder-format.js';
@@ -167,10 +167,8 @@ describe('a data folder in LevelDB', () => {
   let path = '';
 
   beforeEach(async () => {
-    path = await mkdtemp(join(tmpdir(), 'quorate-folder-'));
+    path = tempFolder();
   });
-
-  afterEach(() => rm(path, { recursive: true, force: true }));
 
   test('is locked while it is open, and has its data and its owner afterwards', async () => {
     const opener = levelStoreOpener(path);

@@ -1,6 +1,3 @@
-import { mkdtemp, rm } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { hash32 } from '../../../src/core/records/hash.js';
@@ -24,6 +21,7 @@ import { systemRandom } from '../../../src/io/ports/random.js';
 import { systemTimers } from '../../../src/io/ports/timers.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { openLocalReplica } from '../../../src/replica/local-replica.js';
+import { tempFolder } from '../../support/temp-folder.js';
 import { closeGate, createFaultyDisk } from './faulty-disk.js';
 import {
   applyCall,
@@ -391,7 +389,7 @@ describe('a replica', () => {
   });
 
   test('on LevelDB and in real time has its records after a restart', async () => {
-    const folder = await mkdtemp(join(tmpdir(), 'quorate-replica-'));
+    const folder = tempFolder();
     const open = () =>
       openLocalReplica({
         opener: levelStoreOpener(folder),
@@ -406,28 +404,26 @@ describe('a replica', () => {
         trustFolder: true,
       });
     const keys = Array.from({ length: 500 }, (_, i) => bytes(`key/${i % 400}`));
-    try {
-      const first = await open();
-      const answers = await Promise.all(
-        keys.map(
-          (key, i) =>
-            new Promise<ApplyAnswer>((resolve) => {
-              first.apply(applyCall(key, recordOf(key, i), {}, resolve), 0);
-            }),
-        ),
-      );
-      expect(answers.filter((answer) => answer.kind === 'applied')).toHaveLength(400);
-      expect((await first.status()).storeBytes).toBeGreaterThan(10_000);
-      await first.close();
+    const first = await open();
+    const answers = await Promise.all(
+      keys.map(
+        (key, i) =>
+          new Promise<ApplyAnswer>((resolve) => {
+            first.apply(applyCall(key, recordOf(key, i), {}, resolve), 0);
+          }),
+      ),
+    );
+    expect(answers.filter((answer) => answer.kind === 'applied')).toHaveLength(400);
+    expect((await first.status()).storeBytes).toBeGreaterThan(10_000);
+    await first.close();
 
-      const second = await open();
-      expect((await second.status()).stoppedCleanly).toBe(true);
-      const page = await second.scan(scanOf({ limit: 1_000 }), Number.POSITIVE_INFINITY);
-      expect(page.kind === 'page' && page.entries.length).toBe(400);
-      expect(page.kind === 'page' && page.entries.every(({ record }) => stampedAt(record) >= 100));
-      await second.close();
-    } finally {
-      await rm(folder, { recursive: true, force: true });
-    }
+    const second = await open();
+    expect((await second.status()).stoppedCleanly).toBe(true);
+    const page = await second.scan(scanOf({ limit: 1_000 }), Number.POSITIVE_INFINITY);
+    expect(page.kind === 'page' && page.entries.length).toBe(400);
+    expect(
+      page.kind === 'page' && page.entries.every(({ record }) => stampedAt(record) >= 100),
+    ).toBe(true);
+    await second.close();
   });
 });

@@ -1,7 +1,5 @@
-import { mkdtemp, readFile, rm, writeFile } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
-import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { readFile, writeFile } from 'node:fs/promises';
+import { beforeEach, describe, expect, test } from 'vitest';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { encodeRecord, isIntact } from '../../../src/core/records/record.js';
 import { readVersion } from '../../../src/core/records/version.js';
@@ -16,6 +14,7 @@ import { INCARNATION_KEY, MEMBER_LIST_KEY, sealJson } from '../../../src/replica
 import { sealPromises } from '../../../src/replica/paxos/stored-promises.js';
 import { newestBlockOf, spoil } from '../../support/damaged-block.js';
 import { seededRandom } from '../../support/seeded-random.js';
+import { tempFolder } from '../../support/temp-folder.js';
 
 /** Long, so that few share a block. */
 const KEYS = Array.from({ length: 60 }, (_, i) => Buffer.from(`${100 + i}`.padEnd(500, '.')));
@@ -76,14 +75,13 @@ const KEPT = { isSetAside: false, records: 60, entries: 60 };
 const SET_ASIDE = { isSetAside: true, records: 0, entries: 0 };
 
 beforeEach(async () => {
-  folder = await mkdtemp(join(tmpdir(), 'quorate-lost-'));
+  folder = tempFolder();
   await (await open(true)).store.close();
   await write((batch) => {
     for (const key of KEYS)
       batch.put(layout.recordKey(key), recordOf(key, 1)).put(entryOf(key), layout.PRESENT);
   });
 });
-afterEach(() => rm(folder, { recursive: true, force: true }));
 
 test('lost entries of the index of segments are written again', async () => {
   expect(await openWithout([ENTRY])).toEqual(KEPT);

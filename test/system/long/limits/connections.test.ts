@@ -1,6 +1,5 @@
 import { once } from 'node:events';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, afterEach, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { ACCESS_KEY } from '../../../../src/core/access/access-record.js';
@@ -14,10 +13,11 @@ import { freePorts } from '../../../support/ports.js';
 import { NodeProcess } from '../../../support/process-cluster.js';
 import { accessBytes, codeOf } from '../../../support/set-access.js';
 import { openTcp } from '../../../features/tls/raw-sockets.js';
+import { tempFolder } from '../../../support/temp-folder.js';
 import { askAs } from '../../../support/unary-calls.js';
 import { countResults, expectRefusal, TIMEOUTS, times, waitUntilIdle } from './fixture.js';
 
-const folder = mkdtempSync(join(tmpdir(), 'quorate-limits-'));
+const folder = tempFolder();
 const nodeIdentity = join(folder, 'n1.pem');
 let ca: TestCa;
 let node: NodeProcess;
@@ -44,7 +44,6 @@ beforeAll(async () => {
 afterEach(() => waitUntilIdle([node.endpoint], nodeIdentity));
 afterAll(async () => {
   await node.stop('SIGKILL');
-  rmSync(folder, { recursive: true, force: true });
 });
 
 // Beyond 64 at once, the node turns some away, and those retry after a random delay of up to 8 s.
