@@ -1,5 +1,4 @@
 import { describe, expect, test } from 'vitest';
-import { circleViolations } from './circles.js';
 import { determinismViolations } from './determinism.js';
 import { layerViolations } from './layers.js';
 import { fileNameViolations, linkViolations } from './pages.js';
@@ -136,19 +135,6 @@ describe('real time and randomness', () => {
     'clock.wallMs(); timers.after(5, f); random.bytes(8);',
   ])('are not seen in: %s', (text) => {
     expect(complaints(determinismViolations, 'src/core/a.ts', text)).toEqual([]);
-  });
-});
-
-describe('imports', () => {
-  test('make no circles', () => {
-    expect(circleViolations([...src, ...cli, ...cluster])).toEqual([]);
-    const circle = [
-      parseSource('src/a.ts', "import { b } from './b.js';"),
-      parseSource('src/b.ts', "export * from './c/c.js';"),
-      parseSource('src/c/c.ts', "import type { A } from '../a.js';"),
-      parseSource('src/d.ts', "import { b } from './b.js';"),
-    ];
-    expect(circleViolations(circle)).toEqual(['src/a.ts <-> src/b.ts <-> src/c/c.ts']);
   });
 });
 

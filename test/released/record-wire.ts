@@ -6,7 +6,7 @@ import { NO_FAULT_SETTINGS, type FaultSettings } from '../../src/wire/messages/r
 import { eventually } from '../support/eventually.js';
 import { kvctlOk } from '../support/kvctl.js';
 import { freePorts } from '../support/ports.js';
-import type { NodeProcess, ProcessCluster } from '../support/process-cluster.js';
+import type { ProcessCluster } from '../support/process-cluster.js';
 import { askAs } from '../support/unary-calls.js';
 import { createReleasedCluster } from './released-cluster.js';
 import { kvctlOf } from './checkout.js';
@@ -77,12 +77,12 @@ export async function tapRelease(checkout: string, release: string): Promise<Tap
 
 /** Puts a tap at each node's address, and lets the node listen on another port behind it. */
 async function tapNodes({ nodes }: ProcessCluster): Promise<WireTap[]> {
-  const portOf = ({ endpoint }: NodeProcess) => Number(endpoint.split(':')[1]);
+  const ports = nodes.map(({ endpoint }) => Number(endpoint.split(':')[1]));
   const spare = await freePorts(2 * nodes.length);
-  const hidden = spare.filter((port) => !nodes.map(portOf).includes(port));
+  const hidden = spare.filter((port) => !ports.includes(port));
   const taps = nodes.map((node, i) => {
     node.args = [...node.args, '--listen', `127.0.0.1:${hidden[i]}`];
-    return new WireTap(portOf(node), hidden[i] as number);
+    return new WireTap(ports[i] as number, hidden[i] as number);
   });
   await Promise.all(taps.map((tap) => tap.open()));
   return taps;

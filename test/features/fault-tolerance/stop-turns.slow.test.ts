@@ -7,8 +7,8 @@ import { eventually } from '../../support/eventually.js';
 import { InProcessCluster, type InProcessNode } from '../../support/in-process-cluster.js';
 
 function prepareStop({ settings }: InProcessCluster, node: InProcessNode, waitMs: number) {
-  return withNode(node.endpoint, settings, (node) =>
-    waitForTurn(node, { ...settings, output: 'json' }, waitMs),
+  return withNode(node.endpoint, settings, (client) =>
+    waitForTurn(client, { ...settings, output: 'json' }, waitMs),
   );
 }
 
@@ -30,7 +30,7 @@ test('two nodes that both find it safe to stop take turns', async () => {
     await waitForTurn({ ...client, announceStop }, { ...settings, output: 'json' }, Infinity);
     granted.push(node);
   };
-  const calls = [n1, n2].map((node) =>
+  const calls = [n1, n2].map((client) =>
     withNode(node.endpoint, settings, (client) => ask(node, client)),
   );
   await Promise.race(calls);
