@@ -13,7 +13,7 @@ import {
 } from '../../cli/backup/file-format.js';
 import { diskFolder } from '../../cli/backup/folder.js';
 import { formatVersion, ZERO_VERSION } from '../../src/core/records/version.js';
-import { resultOf, startKvctl } from '../features/backup/kvctl.js';
+import { resultOf, startKvctl, type KvctlProcess } from '../support/kvctl.js';
 import { percentiles } from './percentiles.js';
 import { cpuOf, PeakMemory, untilQuiet } from './speed/measured.js';
 import { Processes } from './speed/processes.js';
@@ -118,7 +118,7 @@ async function putBesideBackup(): Promise<void> {
   print(`half of the greatest rate: ${rate} puts/s`);
   await timed('puts before', () => putDuring(rate, sleep(WINDOW_MS)));
   await timed('puts during a full backup', async () => {
-    const { child, ended } = kvctl(...backup, '--full');
+    const { child, ended } = startOnCluster(...backup, '--full');
     const timer = setTimeout(() => child.kill('SIGINT'), 2 * WINDOW_MS);
     return putDuring(rate, ended).finally(() => clearTimeout(timer));
   });
@@ -139,7 +139,7 @@ async function putDuring(rate: number, work: Promise<unknown>): Promise<string> 
   return percentiles(await Promise.all(puts));
 }
 
-function kvctl(...command: string[]): ReturnType<typeof startKvctl> {
+function startOnCluster(...command: string[]): KvctlProcess {
   const run = startKvctl([...command, '--endpoints', cluster.endpoints.join(), '-o', 'json']);
   run.child.stderr.on('data', (text: string) => process.stderr.write(text));
   return run;
@@ -148,7 +148,7 @@ function kvctl(...command: string[]): ReturnType<typeof startKvctl> {
 function measure(what: string, ...command: string[]): Promise<number> {
   return timed(what, async () => {
     const beganMs = performance.now();
-    const run = kvctl(...command);
+    const run = startOnCluster(...command);
     const memory = new PeakMemory([run.child.pid as number]);
     await once(run.child.stderr, 'data');
     const held = `held after ${secondsSince(beganMs)} s`;

@@ -20,6 +20,8 @@ export interface KvctlOptions {
   readonly nodeFlags?: readonly string[];
   /** A script of `sh` that runs the command as `"$@"`, for pipes and limits. */
   readonly script?: string;
+  /** How standard output is decoded, such as `hex` for binary data. Default: `utf8`. */
+  readonly encoding?: BufferEncoding;
 }
 
 export interface KvctlResult {
@@ -38,7 +40,7 @@ export interface KvctlProcess {
 
 /** Starts kvctl, and leaves its standard input open. */
 export function startKvctl(args: KvctlArgs, options: KvctlOptions = {}): KvctlProcess {
-  const { endpoints, cwd, program = KVCTL, nodeFlags = [], script } = options;
+  const { endpoints, cwd, program = KVCTL, nodeFlags = [], script, encoding = 'utf8' } = options;
   const env = {
     ...process.env,
     ...(endpoints && { KVCTL_ENDPOINTS: endpoints.join() }),
@@ -52,7 +54,7 @@ export function startKvctl(args: KvctlArgs, options: KvctlOptions = {}): KvctlPr
   // A command may end before it has read all of its input.
   child.stdin.on('error', () => {});
   const output = { stdout: '', stderr: '' };
-  child.stdout.setEncoding('utf8').on('data', (text: string) => void (output.stdout += text));
+  child.stdout.setEncoding(encoding).on('data', (text: string) => void (output.stdout += text));
   child.stderr.setEncoding('utf8').on('data', (text: string) => void (output.stderr += text));
   const ended = once(child, 'close').then(() => ({ code: child.exitCode, ...output }));
   return { child, output, ended };
@@ -72,4 +74,17 @@ export async function kvctlOk(args: KvctlArgs, options: RunOptions = {}): Promis
   const { code, stdout, stderr } = await kvctl(args, options);
   if (code === 0) return stdout;
   throw new Error(`kvctl ${[args].flat().join(' ')} exited with ${code}:\n${stderr}${stdout}`);
+}
+
+/** Runs kvctl, and returns its exit code and all that it printed, as `CODE: OUTPUT`. */
+export async function kvctlTranscript(args: KvctlArgs, options: RunOptions = {}): Promise<string> {
+  const { code, stdout, stderr } = await kvctl(args, options);
+  return `${code}: ${stdout}${stderr}`;
+}
+
+/** Waits for a command with `-o json`, and parses its output. Throws unless it exits with 0. */
+export async function resultOf({ ended }: KvctlProcess): Promise<Record<string, unknown>> {
+  const { code, stdout, stderr } = await ended;
+  if (code !== 0) throw new Error(`kvctl exited with ${code}:\n${stderr}`);
+  return JSON.parse(stdout) as Record<string, unknown>;
 }

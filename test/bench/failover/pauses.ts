@@ -1,13 +1,11 @@
-import { execFile } from 'node:child_process';
 import { EventEmitter, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { promisify } from 'node:util';
 import { connect, jsonCodec, type Codec, type Kv } from '../../../src/index.js';
-import { KVCTL } from '../../support/kvctl.js';
 import { percentile } from '../percentiles.js';
 import { EtcdCluster } from '../speed/etcd.js';
 import type { Processes } from '../speed/processes.js';
 import { tell } from '../speed/turns.js';
+import { kvctlOk } from '../../support/kvctl.js';
 import { NODES, type Fault, type Stage } from './stage.js';
 
 /** Long, to show that no pause depends on it. */
@@ -42,8 +40,7 @@ const FIRST = {
     const kv = await connect({ endpoints, timeoutMs: TIMEOUT_MS });
     await kv.get('put/0').finally(() => void kv.close());
   },
-  kvctl: (endpoints) =>
-    promisify(execFile)(process.execPath, [KVCTL, '--endpoints', endpoints.join(), 'get', 'put/0']),
+  kvctl: (endpoints) => kvctlOk(['--endpoints', endpoints.join(), 'get', 'put/0']),
 } satisfies Record<string, (endpoints: string[]) => Promise<unknown>>;
 
 export const PAUSE_ROWS = [...Object.keys(STEADY), ...Object.keys(FIRST)];

@@ -134,8 +134,8 @@ export class QuorateCluster {
       'log-level': 'error',
     };
     const flags = Object.entries(settings).flatMap(([flag, value]) => [`--${flag}`, value]);
-    const kvctl = checkout === undefined ? KVCTL : kvctlOf(checkout);
-    const args = [...(isProfiled ? ['--import', PROFILER] : []), kvctl, 'serve', ...flags];
+    const program = checkout === undefined ? KVCTL : kvctlOf(checkout);
+    const args = [...(isProfiled ? ['--import', PROFILER] : []), program, 'serve', ...flags];
     const shell = ['-c', this.options.script ?? 'exec "$@"', 'sh', process.execPath];
     this.#nodes[at] = this.processes.launch(id, 'sh', [...shell, ...args], {
       stdio: ['ignore', 'ignore', 'pipe'],

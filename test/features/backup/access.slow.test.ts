@@ -4,10 +4,10 @@ import { afterAll, beforeAll, expect, test } from 'vitest';
 import { metricsText } from '../../../cli/serve/metrics.js';
 import { text } from '../../support/fake-node.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { resultOf, startKvctl } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
 import { codeOf, setAccess } from '../../support/set-access.js';
 import { askAs } from '../../support/unary-calls.js';
-import { resultOf, startKvctl } from './kvctl.js';
 
 // The tests tell one story: a cluster is backed up, lost and restored.
 const FORMAT_1 = join(ROOT, 'test/features/backup/format-1');
@@ -39,7 +39,7 @@ const flagsOf = (name: string) => [
   '-o',
   'json',
 ];
-const kvctl = (name: string, ...args: string[]) => startKvctl([...args, ...flagsOf(name)]);
+const startAs = (name: string, ...args: string[]) => startKvctl([...args, ...flagsOf(name)]);
 const putAs = (name: string) =>
   codeOf(
     askAs(cluster.fileOf(name), cluster.node().endpoint, (client) =>
@@ -48,8 +48,8 @@ const putAs = (name: string) =>
   );
 
 async function restoreAs(name: string, ...args: string[]): Promise<Record<string, unknown>> {
-  const run = kvctl(name, 'restore', ...args);
-  return { ...(await resultOf(run)), notes: run.said.err };
+  const run = startAs(name, 'restore', ...args);
+  return { ...(await resultOf(run)), notes: run.output.stderr };
 }
 
 async function readMetric(): Promise<number> {
@@ -66,10 +66,10 @@ async function loseCluster(): Promise<void> {
 
 test('the metric counts only backups of all keys, and survives a restart', async () => {
   expect(
-    await resultOf(kvctl('reader', 'backup', `${folder}-part`, '--prefix', 'o')),
+    await resultOf(startAs('reader', 'backup', `${folder}-part`, '--prefix', 'o')),
   ).toMatchObject({ hasAccess: false });
   expect(await readMetric()).toBe(0);
-  first = await resultOf(kvctl('reader', 'backup', folder));
+  first = await resultOf(startAs('reader', 'backup', folder));
   expect(first).toMatchObject({ keys: 1, hasAccess: true });
   await cluster.node().start(FLAGS);
   await cluster.ready();
@@ -78,7 +78,7 @@ test('the metric counts only backups of all keys, and survives a restart', async
 
 test('a restore into the original cluster does not bring back a deleted role', async () => {
   await setAccess(cluster, { roles, revoked: { former: anHourAgo } });
-  await resultOf(kvctl('reader', 'backup', folder));
+  await resultOf(startAs('reader', 'backup', folder));
   await setAccess(cluster, {});
   expect(await restoreAs('admin', folder, '--replace')).toMatchObject({ access: 'skipped' });
   expect(await putAs('orders')).toBe('UNAVAILABLE');
@@ -89,7 +89,7 @@ test('a writer restores the keys, and is warned that the roles are missing', asy
   const result = await restoreAs('writer', folder);
   expect(result).toMatchObject({ written: 1, access: 'not-permitted' });
   expect(result['notes']).toContain('1 role and 1 revocation are not restored');
-  expect(await resultOf(kvctl('writer', 'restore', folder, '--print-roles'))).toEqual({
+  expect(await resultOf(startAs('writer', 'restore', folder, '--print-roles'))).toEqual({
     format: 1,
     roles,
     revoked: { former: anHourAgo },
@@ -99,7 +99,7 @@ test('a writer restores the keys, and is warned that the roles are missing', asy
 test.each(['--dry-run', '--no-roles', '--prefix=orders/', '--key=orders/1', '--to=copy/'])(
   'a restore with %s leaves access control alone',
   async (flag) => {
-    expect((await kvctl('admin', 'restore', folder, flag).ended).code).toBe(0);
+    expect((await startAs('admin', 'restore', folder, flag).ended).code).toBe(0);
     expect([await putAs('orders'), await putAs('former')]).toEqual(['UNAVAILABLE', 'ok']);
   },
 );
@@ -121,15 +121,14 @@ test('a restore keeps an existing role, does not lock itself out, and reports bo
 });
 
 const restoreWith = (data: string) =>
-  startKvctl(
-    ['restore', '-', ...flagsOf('admin')],
-    `cat '${String(first['file'])}' | TMPDIR='${folder}/absent' QUORATE_DATA='${data}' "$@"`,
-  );
+  startKvctl(['restore', '-', ...flagsOf('admin')], {
+    script: `cat '${String(first['file'])}' | TMPDIR='${folder}/absent' QUORATE_DATA='${data}' "$@"`,
+  });
 
 test('a restore from a pipe uses the data volume if the temporary folder is not writable', async () => {
   await loseCluster();
-  const { code, err } = await restoreWith('').ended;
-  expect(`${code} ${err}`).toMatch(/^1 .*Set TMPDIR/s);
+  const { code, stderr } = await restoreWith('').ended;
+  expect(`${code} ${stderr}`).toMatch(/^1 .*Set TMPDIR/s);
   expect(await resultOf(restoreWith(join(cluster.folder, 'n1')))).toMatchObject({ written: 1 });
   expect(await putAs('orders')).toBe('ok');
 });
@@ -145,7 +144,7 @@ test('a restore does not revoke the certificate that a node uses', async () => {
   cluster.write('n1', await cluster.ca.identity('node', 'n1', { notBeforeMs: aMinuteAgo }));
   await loseCluster();
   await setAccess(cluster, { revoked: { n1: anHourAgo } });
-  await resultOf(kvctl('reader', 'backup', `${folder}-node`));
+  await resultOf(startAs('reader', 'backup', `${folder}-node`));
   await loseCluster();
   expect(await restoreAs('admin', `${folder}-node`)).toMatchObject({ access: 'restored' });
   cluster.write('n1', await cluster.ca.identity('node', 'n1'));

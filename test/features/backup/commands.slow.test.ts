@@ -3,9 +3,9 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { bytesCodec, connect, type Kv } from '../../../src/index.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { resultOf, startKvctl } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
 import { collect, setAccess } from '../../support/set-access.js';
-import { resultOf, startKvctl } from './kvctl.js';
 import { contentsOf } from './quiet-cluster.js';
 import { latin1Of } from '../../../src/core/bytes.js';
 
@@ -31,7 +31,7 @@ afterAll(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-function kvctl(role: string, ...args: string[]) {
+function startAs(role: string, ...args: string[]) {
   const to = ['--endpoints', cluster.endpoints.join(), '--identity', cluster.fileOf(role)];
   return startKvctl([...args, ...to, '--timeout', '20s', '-o', 'json']);
 }
@@ -39,23 +39,25 @@ function kvctl(role: string, ...args: string[]) {
 test('a reader saves private files, and a writer restores them', async () => {
   const folder = join(cluster.folder, 'backups');
   await kv.putMany(Object.entries({ 'user/1': 'Ada', 'user/2': 'Bob' }));
-  const full = await resultOf(kvctl('reader', 'backup', folder));
+  const full = await resultOf(startAs('reader', 'backup', folder));
   expect(full).toMatchObject({ kind: 'full', keys: 2 });
   expect(statSync(String(full['file'])).mode & 0o777).toBe(0o600);
   await Promise.all([kv.delete('user/2'), kv.put('user/3', 'Cy')]);
-  expect(await resultOf(kvctl('reader', 'backup', folder))).toMatchObject({
+  expect(await resultOf(startAs('reader', 'backup', folder))).toMatchObject({
     kind: 'changes',
     changed: 1,
     deleted: 1,
   });
   expect((await cluster.node().status()).snapshots).toMatchObject({ held: 0 });
-  expect(await resultOf(kvctl('reader', 'backup', folder, '--check-latest', '26h'))).toMatchObject({
+  expect(
+    await resultOf(startAs('reader', 'backup', folder, '--check-latest', '26h')),
+  ).toMatchObject({
     keys: 2,
   });
 
   const earlier = ['restore', folder, '--at', String(full['at'])];
-  expect((await kvctl('writer', ...earlier).ended).code).toBe(4);
-  expect(await resultOf(kvctl('writer', ...earlier, '--replace'))).toMatchObject({
+  expect((await startAs('writer', ...earlier).ended).code).toBe(4);
+  expect(await resultOf(startAs('writer', ...earlier, '--replace'))).toMatchObject({
     written: 1,
     deleted: 1,
     unchanged: 1,
@@ -64,38 +66,39 @@ test('a reader saves private files, and a writer restores them', async () => {
 });
 
 test('a role that may read only a prefix can have no snapshot held', async () => {
-  expect(await kvctl('shop', 'backup', '-', '--prefix', 'user/').ended).toMatchObject({
+  expect(await startAs('shop', 'backup', '-', '--prefix', 'user/').ended).toMatchObject({
     code: 7,
-    out: '',
+    stdout: '',
   });
 });
 
 test.each(['--prefix', '--to'])('--replace refuses an empty %s', async (flag) => {
-  const { code, err } = await kvctl('writer', 'restore', FORMAT_1, '--replace', flag, '').ended;
-  expect(`${code} ${err}`).toMatch(/^2 .*with an empty --prefix or --to/s);
+  const { code, stderr } = await startAs('writer', 'restore', FORMAT_1, '--replace', flag, '')
+    .ended;
+  expect(`${code} ${stderr}`).toMatch(/^2 .*with an empty --prefix or --to/s);
 });
 
 test('a backup goes through a pipe into a restore', async () => {
   await kv.put('pipe/a', '1');
-  const restore = kvctl('writer', 'restore', '-', '--to', 'piped/', '--missing');
-  kvctl('reader', 'backup', '-', '--prefix', 'pipe/').child.stdout.pipe(restore.child.stdin);
+  const restore = startAs('writer', 'restore', '-', '--to', 'piped/', '--missing');
+  startAs('reader', 'backup', '-', '--prefix', 'pipe/').child.stdout.pipe(restore.child.stdin);
   expect(await resultOf(restore)).toMatchObject({ written: 1 });
   expect(await kv.get('piped/a')).toBe('1');
 });
 
 test('a backup of format 1 is listed, printed and restored', async () => {
-  expect(await resultOf(kvctl('reader', 'restore', FORMAT_1, '--list'))).toMatchObject([
+  expect(await resultOf(startAs('reader', 'restore', FORMAT_1, '--list'))).toMatchObject([
     { kind: 'full', keys: 5 },
     { kind: 'changes', keys: 5 },
   ]);
   expect(
-    await resultOf(kvctl('reader', 'restore', FORMAT_1, '--print', '--prefix', 'session')),
+    await resultOf(startAs('reader', 'restore', FORMAT_1, '--print', '--prefix', 'session')),
   ).toMatchObject({
     key: 'session',
     value: 'brief',
     expiresAt: expect.stringMatching(/Z$/) as unknown,
   });
-  await resultOf(kvctl('writer', 'restore', FORMAT_1, '--to', 'old/'));
+  await resultOf(startAs('writer', 'restore', FORMAT_1, '--to', 'old/'));
   const entries = await collect(kv.namespace('old/').withCodec(bytesCodec).scan());
   // Whether the session has expired depends on the clock of this machine.
   const lasting = entries.filter(({ expiresAtMs }) => expiresAtMs === undefined);
@@ -110,11 +113,11 @@ test('a backup of format 1 is listed, printed and restored', async () => {
 test('nothing is restored from a damaged chain, and a monitor is told of an old one', async () => {
   const folder = join(cluster.folder, 'damaged');
   cpSync(FORMAT_1, folder, { recursive: true });
-  const monitor = await kvctl('reader', 'backup', folder, '--check-latest', '1s').ended;
-  expect(`${monitor.code} ${monitor.err}`).toMatch(/^1 .*BACKUP_TOO_OLD/s);
+  const monitor = await startAs('reader', 'backup', folder, '--check-latest', '1s').ended;
+  expect(`${monitor.code} ${monitor.stderr}`).toMatch(/^1 .*BACKUP_TOO_OLD/s);
   const file = join(folder, readdirSync(folder).sort()[1] as string);
   truncateSync(file, statSync(file).size - 20);
-  const { code, err } = await kvctl('writer', 'restore', folder, '--to', 'none/').ended;
-  expect(`${code} ${err}`).toMatch(/^1 .*BACKUP_DAMAGED/s);
+  const { code, stderr } = await startAs('writer', 'restore', folder, '--to', 'none/').ended;
+  expect(`${code} ${stderr}`).toMatch(/^1 .*BACKUP_DAMAGED/s);
   expect(await contentsOf(kv.namespace('none/'))).toEqual({});
 });

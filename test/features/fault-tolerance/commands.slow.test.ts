@@ -1,9 +1,7 @@
-import { execFile } from 'node:child_process';
-import { once } from 'node:events';
 import { expect, onTestFinished, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
-import { kvctl, KVCTL } from '../../support/kvctl.js';
+import { kvctl, startKvctl } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
 test('ok-to-stop refuses during a one-way cut, and waits until it has healed', async () => {
@@ -18,14 +16,13 @@ test('ok-to-stop refuses during a one-way cut, and waits until it has healed', a
   expect(JSON.parse(refused.stdout)).toMatchObject({ ok: false, answer: 'not-now', nodes: ['n1'] });
 
   const words = `cluster ok-to-stop n1 --wait 1m --endpoints ${stage.endpoints.join()}`;
-  const waiting = execFile(process.execPath, [KVCTL, ...words.split(' ')]);
-  onTestFinished(() => void waiting.kill());
-  const exited = once(waiting, 'exit');
-  let notes = '';
-  waiting.stderr?.on('data', (text: string) => (notes += text));
-  await eventually('it says why it waits', () => notes.includes('has no two-way connection'));
+  const waiting = startKvctl(words);
+  onTestFinished(() => void waiting.child.kill());
+  await eventually('it says why it waits', () =>
+    waiting.output.stderr.includes('has no two-way connection'),
+  );
   stage.node('n2').inject({ dropTo: [] });
-  expect(await exited).toEqual([0, null]);
+  expect((await waiting.ended).code).toBe(0);
 });
 
 test('a reader and a node itself may ask ok-to-stop', async () => {
@@ -63,18 +60,13 @@ test('prepare-stop holds back a second node, but not the shutdown of the whole c
     stderr: expect.stringContaining('is not running'),
   });
 
-  const waiting = execFile(process.execPath, [
-    KVCTL,
-    'cluster',
-    'prepare-stop',
-    cluster.node('n2').endpoint,
-  ]);
-  onTestFinished(() => void waiting.kill());
-  let notes = '';
-  waiting.stderr?.on('data', (text: string) => (notes += text));
-  await eventually('it says why it waits', () => notes.includes('n1 does not answer'));
-  waiting.kill('SIGINT');
-  expect(await once(waiting, 'exit')).toEqual([130, null]);
+  const waiting = startKvctl(['cluster', 'prepare-stop', cluster.node('n2').endpoint]);
+  onTestFinished(() => void waiting.child.kill());
+  await eventually('it says why it waits', () =>
+    waiting.output.stderr.includes('n1 does not answer'),
+  );
+  waiting.child.kill('SIGINT');
+  expect((await waiting.ended).code).toBe(130);
   // Callers that gave up must not look like a shutdown to the next one.
   for (const id of ['n3', 'n2']) expect((await ask(`${id} --wait 0`)).code).toBe(5);
 
@@ -90,13 +82,11 @@ test('prepare-stop keeps asking a node that is slow to respond', async () => {
   const n1 = cluster.node('n1');
   n1.signal('SIGSTOP');
   const words = ['cluster', 'prepare-stop', n1.endpoint, '--timeout', '1s'];
-  const waiting = execFile(process.execPath, [KVCTL, ...words]);
-  onTestFinished(() => void waiting.kill());
-  let notes = '';
-  waiting.stderr?.on('data', (text: string) => (notes += text));
-  await eventually('a call has timed out', () => notes.includes('waiting: '));
+  const waiting = startKvctl(words);
+  onTestFinished(() => void waiting.child.kill());
+  await eventually('a call has timed out', () => waiting.output.stderr.includes('waiting: '));
   n1.signal('SIGCONT');
-  expect(await once(waiting, 'exit')).toEqual([0, null]);
+  expect((await waiting.ended).code).toBe(0);
 });
 
 test('a removal is previewed, and doctor and the log then report the layout and ignored settings', async () => {

@@ -5,7 +5,7 @@ import { promisify } from 'node:util';
 import { beforeAll, expect, test } from 'vitest';
 import type { KubernetesSecret } from '../../../cli/cert/kubernetes.js';
 import { parseIdentity } from '../../../src/wire/tls/identity.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { kvctl, kvctlOk } from '../../support/kvctl.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 const cwd = tempFolder();
@@ -13,12 +13,12 @@ const MEMBERS =
   'quorate-0=quorate-0.quorate.db.svc:7101/a,quorate-1=quorate-1.quorate.db.svc:7101/b,quorate-2=quorate-2.quorate.db.svc:7101/c';
 
 const run = (file: string, ...args: string[]) => promisify(execFile)(file, args, { cwd });
-const cert = (line: string) => run(process.execPath, KVCTL, 'cert', ...line.split(' '));
+const cert = (line: string) => kvctlOk(`cert ${line}`, { cwd });
 const textOf = (name: string): string => readFileSync(join(cwd, 'prod', `${name}.pem`), 'utf8');
 
 /** The decoded files that `kvctl cert secrets` prints, by `SECRET/FILE`. */
 async function printedFiles(line: string): Promise<Record<string, string>> {
-  const { items } = JSON.parse((await cert(`secrets ${line}`)).stdout) as {
+  const { items } = JSON.parse(await cert(`secrets ${line}`)) as {
     items: KubernetesSecret[];
   };
   return Object.fromEntries(
@@ -81,7 +81,7 @@ test.each([
   ['secrets quorate-0 --in prod', 'is a node'],
   ['secrets --nodes --in other', 'not the name of a pod'],
 ])('cert %s fails without output', async (line, message) => {
-  await expect(cert(line)).rejects.toMatchObject({
+  expect(await kvctl(`cert ${line}`, { cwd })).toMatchObject({
     code: 2,
     stdout: '',
     stderr: expect.stringContaining(message),

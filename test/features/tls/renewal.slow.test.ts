@@ -1,14 +1,12 @@
-import { execFile } from 'node:child_process';
 import { copyFileSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { CaFolder } from '../../../cli/cert/ca-folder.js';
 import { loadConfig } from '../../../cli/serve/config.js';
 import { runNode, type RunningNode } from '../../../src/node/run-node.js';
 import { parseIdentity } from '../../../src/wire/tls/identity.js';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { kvctl, type KvctlResult } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
@@ -18,9 +16,15 @@ const prod = join(cwd, 'prod');
 const nodes: RunningNode[] = [];
 let at: string[];
 
-const kvctl = (line: string) =>
-  promisify(execFile)(process.execPath, [KVCTL, ...line.split(' '), '--timeout', '30s'], { cwd });
 const read = (name: string) => parseIdentity(readFileSync(join(prod, `${name}.pem`), 'utf8'));
+
+const inFolder = (line: string) => kvctl(`${line} --timeout 30s`, { cwd });
+
+async function succeeds(line: string): Promise<KvctlResult> {
+  const result = await inFolder(line);
+  expect(result.code, result.stderr).toBe(0);
+  return result;
+}
 
 async function start(id: string, more: object = {}): Promise<RunningNode> {
   const flags = { identity: join(prod, `${id}.pem`), data: join(cwd, id), replication: 1, ...more };
@@ -41,10 +45,10 @@ afterAll(async () => {
 });
 
 test('a node is certified for a new address, and keeps its zone', async () => {
-  await expect(kvctl(`cert renew admin --address ${at[0]} --in prod`)).rejects.toThrow(
-    'members n1',
-  );
-  await kvctl(`cert renew n1 --address ${at[0]} --in prod`);
+  const refused = await inFolder(`cert renew admin --address ${at[0]} --in prod`);
+  expect(refused.code).not.toBe(0);
+  expect(refused.stderr).toContain('members n1');
+  await succeeds(`cert renew n1 --address ${at[0]} --in prod`);
   expect(read('n1')).toMatchObject({ members: `n1=${at[0]}/a`, founders: undefined });
   expect(read('n1').certificate.checkIP('127.0.0.1')).toBeDefined();
   await CaFolder.open(prod).renew('all');
@@ -56,14 +60,14 @@ test('cluster add takes address and zone from the identity of the node, wherever
   await CaFolder.open(prod).add('n2', 'node', undefined, { id: 'n2', address: at[1]!, zone: 'b' });
   await start('n2');
   copyFileSync(join(prod, 'admin.pem'), join(cwd, 'admin.pem'));
-  const { stdout, stderr } = await kvctl('cluster add n2 --identity admin.pem -o json');
+  const { stdout, stderr } = await succeeds('cluster add n2 --identity admin.pem -o json');
   expect(stderr).not.toContain('"default"');
   expect(JSON.parse(stdout)).toMatchObject({ members: [{}, { address: at[1], zone: 'b' }] });
 });
 
 test('a node that is no member is revoked without a doubt about its name', async () => {
   await CaFolder.open(prod).add('n3', 'node', undefined, { id: 'n3', address: at[2]!, zone: 'c' });
-  expect((await kvctl('revoke n3 --identity prod/admin.pem')).stderr).not.toContain('warning');
+  expect((await succeeds('revoke n3 --identity prod/admin.pem')).stderr).not.toContain('warning');
 });
 
 test('renewing skips revoked names, also the admin, and drops former members', async () => {
@@ -72,8 +76,10 @@ test('renewing skips revoked names, also the admin, and drops former members', a
     address: 'localhost:1',
     zone: 'c',
   });
-  await kvctl('revoke admin --identity prod/admin.pem');
-  const { stdout, stderr } = await kvctl(`cert renew --members n1=${at[0]},n2=${at[1]} --in prod`);
+  await succeeds('revoke admin --identity prod/admin.pem');
+  const { stdout, stderr } = await succeeds(
+    `cert renew --members n1=${at[0]},n2=${at[1]} --in prod`,
+  );
   expect(stdout.match(/\w+\.pem/g)).toEqual(['n1.pem', 'n2.pem']);
   expect(stderr).toMatch(
     /skipped admin: admin was revoked.*\nskipped n3: n3 was revoked.*\nskipped n4: it is not in/,
@@ -86,8 +92,9 @@ test('renewing skips revoked names, also the admin, and drops former members', a
 
 test('without a cluster it renews with a warning, and a new CA leaves former members behind', async () => {
   await Promise.all(nodes.map((node) => node.stop()));
-  const renew = [KVCTL, 'cert', 'renew', '--new-ca', '--in', prod, '--timeout', '100ms'];
-  const { stderr } = await promisify(execFile)(process.execPath, renew);
+  const renew = ['cert', 'renew', '--new-ca', '--in', prod, '--timeout', '100ms'];
+  const { code, stderr } = await kvctl(renew);
+  expect(code, stderr).toBe(0);
   expect(stderr).toContain('did not say which names are revoked');
   for (const run of [2, 3]) expect(await CaFolder.open(prod).replaceCa()).toMatchObject({ run });
   expect(readdirSync(prod).filter((file) => file.endsWith('.old'))).toEqual([

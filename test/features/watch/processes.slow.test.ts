@@ -1,5 +1,4 @@
-import { spawn, type ChildProcess } from 'node:child_process';
-import { once } from 'node:events';
+import type { ChildProcess } from 'node:child_process';
 import { existsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Client, credentials } from '@grpc/grpc-js';
@@ -8,7 +7,7 @@ import { connect, formatVersion, type Kv } from '../../../src/index.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { asIs, KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { startKvctl } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
 let cluster: ProcessCluster;
@@ -27,17 +26,11 @@ afterAll(async () => {
 });
 
 function kvctlWatch(...args: string[]) {
-  const child = spawn(process.execPath, [
-    KVCTL,
-    'watch',
-    '--endpoints',
-    cluster.endpoints.join(),
-    ...args,
-  ]);
+  const { child, ended } = startKvctl(['watch', '--endpoints', cluster.endpoints.join(), ...args]);
   children.push(child);
-  const run = { child, text: '', code: once(child, 'close').then(([code]) => code as number) };
+  const run = { child, text: '', code: ended.then(({ code }) => code) };
   for (const stream of [child.stdout, child.stderr])
-    stream.on('data', (data: Buffer) => void (run.text += data.toString()));
+    stream.on('data', (text: string) => void (run.text += text));
   return run;
 }
 

@@ -1,12 +1,11 @@
-import { execFile } from 'node:child_process';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { promisify } from 'node:util';
 import { Latencies, type LatencySummary } from '../../../cli/bench/latencies.js';
 import { restartRolling } from '../../../cluster/lifecycle.js';
 import * as today from '../../../src/index.js';
 import { kvctlOf } from '../../released/checkout.js';
 import { loadModule } from '../../released/releases.js';
 import { createStream } from '../../sim/seed.js';
+import { kvctlOk } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
 import { chaos, type ChaosResult, type ChaosWish, type Play } from './chaos.js';
 import { startLocalCluster } from './local-cluster.js';
@@ -73,8 +72,7 @@ export async function upgrade(
         await restartRolling({ ...at, kvctl: kvctlOf(release) }, [id], 0);
         await pause();
       }
-      const command = [kvctlOf(ROOT), 'cluster', 'finalize', '--endpoints', endpoints.join(',')];
-      tell((await promisify(execFile)(process.execPath, command)).stdout.trim());
+      tell((await kvctlOk(['cluster', 'finalize', '--endpoints', endpoints.join(',')])).trim());
     } finally {
       over.abort();
       await running;

@@ -1,11 +1,10 @@
-import { spawnSync } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
 import { statSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { KvError, type Kv } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { kvctl } from '../../support/kvctl.js';
 import { untilState } from '../../support/readiness.js';
 import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
@@ -33,8 +32,7 @@ test('full disks refuse new data without effect, serve reads over a restart, and
   let warning = '';
   while (!(await failureOf(kv.put(`key/${stored}`, randomBytes(MIB / 4))))) {
     if (++stored !== 64) continue;
-    const doctor = [KVCTL, 'doctor', '--endpoints', cluster.endpoints.join()];
-    warning = spawnSync(process.execPath, doctor, { encoding: 'utf8' }).stdout;
+    warning = (await kvctl('doctor', { endpoints: cluster.endpoints })).stdout;
   }
   expect(warning).toMatch(/The disk of n1 has only .* free\. It takes no new data once/);
   expect(stored / 4).toBeGreaterThan(20);

@@ -1,8 +1,8 @@
 import { join } from 'node:path';
-import { KVCTL } from '../../support/kvctl.js';
+import { KVCTL, kvctlOk } from '../../support/kvctl.js';
 import type { Host } from './host.js';
 import type { Network } from './network.js';
-import { Program } from './program.js';
+import type { Program } from './program.js';
 
 export const PORT = 7101;
 const METRICS_PORT = 9101;
@@ -96,7 +96,7 @@ export async function issueIdentities(
 ): Promise<string> {
   const identities = join(folder, 'identities');
   const init = ['cert', 'init', 'quorate', '--in', identities, '--members', MEMBERS];
-  await new Program([process.execPath, KVCTL, ...init]).result();
+  await kvctlOk(init);
   for (const { id, env } of nodes) env['QUORATE_IDENTITY'] = join(identities, `${id}.pem`);
   return join(identities, 'admin.pem');
 }

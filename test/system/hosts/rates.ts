@@ -33,7 +33,7 @@ async function printRatesAt(roundTripMs: number): Promise<void> {
   const bringBack = await setApart(n3.host, [n1, n2]);
   await setApart(n4.host, [n1, n2, n3]);
   await setApart(far, [n1, n2, n3]);
-  const kvctl = async (host: Host, ...args: string[]): Promise<void> => {
+  const kvctlOn = async (host: Host, ...args: string[]): Promise<void> => {
     await host.startKvctl(...args, '--endpoints', n1.endpoint).result();
   };
   const time = async (name: string, work: () => Promise<void>): Promise<void> => {
@@ -58,7 +58,7 @@ async function printRatesAt(roundTripMs: number): Promise<void> {
     (_, i) => `{"key":"k${i}","value":"${randomValue()}"}\n`,
   );
   writeFileSync(inFolder('keys.jsonl'), lines.join(''));
-  await kvctl(near, 'import', inFolder('keys.jsonl'));
+  await kvctlOn(near, 'import', inFolder('keys.jsonl'));
   await afterStart('hints', async () => (await sum('quorate_hints_owed', n1, n2)) === 0);
 
   await n3.stop('SIGTERM');
@@ -75,11 +75,11 @@ async function printRatesAt(roundTripMs: number): Promise<void> {
   await afterStart('rebuild', async () => (await n3.metric('quorate_state', 'serving')) === 1);
 
   await bringBack?.();
-  await time('backup', () => kvctl(far, 'backup', inFolder('backups')));
-  await time('export', () => kvctl(far, 'export', inFolder('export.jsonl')));
+  await time('backup', () => kvctlOn(far, 'backup', inFolder('backups')));
+  await time('export', () => kvctlOn(far, 'export', inFolder('export.jsonl')));
 
   await n4.start().says('node.listening');
-  await time('member change', () => kvctl(near, 'cluster', 'add', `n4=n4:${PORT}/z4`));
+  await time('member change', () => kvctlOn(near, 'cluster', 'add', `n4=n4:${PORT}/z4`));
 }
 
 function randomValue(): string {

@@ -49,7 +49,7 @@ test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wr
   await using n2 = await SystemdServer.boot(network, 'n2');
   await using n3 = await SystemdServer.boot(network, 'n3');
   const servers = [n1, n2, n3];
-  const kvctl = (line: string) => n1.sh(`kvctl ${line} --identity prod/admin.pem --timeout 60s`);
+  const asAdmin = (line: string) => n1.sh(`kvctl ${line} --identity prod/admin.pem --timeout 60s`);
 
   // Host names instead of addresses, so that name resolution runs in the sandbox too.
   await n1.sh(fromPage(/^kvctl cert init .*/m).replaceAll('10.0.0.', 'n'));
@@ -58,14 +58,14 @@ test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wr
   for (const { host } of servers) await host.untilHttpOk(READY);
   await n1.sh(fromPage(/^kvctl cluster status .*/m));
   expect(await n1.sh(`cat /proc/${await show(n1, 'MainPID')}/status`)).toMatch(/^Seccomp:\s+2/m);
-  await kvctl('put greeting hello --consistency ALL');
+  await asAdmin('put greeting hello --consistency ALL');
 
   // After a crash, LevelDB turns its log into a table, which the commands below read.
   await n2.sh('systemctl kill --signal KILL quorate');
   await n2.until('systemctl show quorate | grep NRestarts=1');
   await n2.host.untilHttpOk(READY);
-  await kvctl('verify --deep');
-  await kvctl('backup /backups');
+  await asAdmin('verify --deep');
+  await asAdmin('backup /backups');
   expect(await Promise.all(servers.map((each) => show(each, 'NRestarts')))).toEqual([
     '0',
     '1',
@@ -74,7 +74,7 @@ test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wr
 
   await n1.sh(fromPage(/^kvctl cluster prepare-stop .*/m));
   await n1.host.untilHttpOk(READY);
-  expect(await kvctl('get greeting --consistency ALL')).toContain('hello');
+  expect(await asAdmin('get greeting --consistency ALL')).toContain('hello');
   for (const server of servers)
     expect(await server.sh('cat /node.log')).not.toContain('"level":"error"');
 

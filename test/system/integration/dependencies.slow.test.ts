@@ -1,8 +1,7 @@
-import { spawnSync } from 'node:child_process';
 import { existsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { expect, test } from 'vitest';
-import { KVCTL } from '../../support/kvctl.js';
+import { expect, onTestFinished, test } from 'vitest';
+import { startKvctl } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
@@ -28,12 +27,11 @@ test.each([
   const [script, data] = [join(folder, 'rewrite.cjs'), join(folder, 'data')];
   writeFileSync(script, rewriting(library, from, to));
   const members = `n1=127.0.0.1:${(await freePorts(1))[0]}`;
-  const serve = [KVCTL, 'serve', '--node', 'n1', '--members', members, '--data', data];
-  const { status, stderr } = spawnSync(process.execPath, ['--require', script, ...serve], {
-    encoding: 'utf8',
-    timeout: 60_000,
-  });
+  const serve = ['serve', '--node', 'n1', '--members', members, '--data', data];
+  const { child, ended } = startKvctl(serve, { nodeFlags: ['--require', script] });
+  onTestFinished(() => void child.kill());
+  const { code, stderr } = await ended;
   expect(stderr).toMatch(new RegExp(`${library}.* does not work with Quorate`));
-  expect(status).toBeGreaterThan(0);
+  expect(code).toBeGreaterThan(0);
   expect(existsSync(data)).toBe(false);
 });

@@ -1,5 +1,4 @@
-import { spawn, spawnSync } from 'node:child_process';
-import { once } from 'node:events';
+import { spawnSync } from 'node:child_process';
 import {
   chmodSync,
   chownSync,
@@ -16,7 +15,7 @@ import { expect, test } from 'vitest';
 import { startNode } from '../../../src/node/embedded.js';
 import { connect } from '../../../src/index.js';
 import { silentLog } from '../../../src/io/ports/log.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { kvctl, startKvctl } from '../../support/kvctl.js';
 import { builtUrl } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -58,23 +57,20 @@ test.each([
 test('kvctl dev serves without configuration, and leaves no files', async () => {
   const TMPDIR = tempFolder(folder);
   const port = `${(await freePorts(1))[0]}`;
-  const env = { ...process.env, TMPDIR };
-  const dev = spawn(process.execPath, [KVCTL, 'dev', '--port', port], { env, stdio: 'ignore' });
-  const ended = once(dev, 'exit');
+  const dev = startKvctl(['dev', '--port', port], { env: { TMPDIR } });
   try {
     await using kv = await connect({ endpoints: `127.0.0.1:${port}`, ...PATIENT });
     expect(await kv.counter('c').add()).toBe(1);
     expect(readdirSync(TMPDIR)).toHaveLength(1);
   } finally {
-    dev.kill('SIGINT');
+    dev.child.kill('SIGINT');
   }
-  expect([await ended, readdirSync(TMPDIR)]).toEqual([[0, null], []]);
+  expect([(await dev.ended).code, readdirSync(TMPDIR)]).toEqual([0, []]);
 });
 
-test('kvctl dev cluster passes on arguments and exit code, and names itself in advice', () => {
-  const args = [KVCTL, 'dev', 'cluster', 'status', '-o', 'json'];
-  const { status, stderr } = spawnSync(process.execPath, args, { cwd: folder, encoding: 'utf8' });
-  expect([status, stderr]).toEqual([5, expect.stringContaining('`npx kvctl dev cluster up`')]);
+test('kvctl dev cluster passes on arguments and exit code, and names itself in advice', async () => {
+  const { code, stderr } = await kvctl('dev cluster status -o json', { cwd: folder });
+  expect([code, stderr]).toEqual([5, expect.stringContaining('`npx kvctl dev cluster up`')]);
 });
 
 test('a second node for a folder is refused, and the first one loses nothing', async () => {

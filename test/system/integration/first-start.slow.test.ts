@@ -1,8 +1,7 @@
-import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { kvctlOk } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -25,13 +24,7 @@ afterEach(async () => {
   await Promise.all(started.splice(0).map((node) => node.stop('SIGKILL')));
 });
 
-function kvctl(line: string): string {
-  return execFileSync(process.execPath, [KVCTL, ...line.split(' ')], {
-    cwd: folder,
-    encoding: 'utf8',
-    stdio: 'pipe',
-  });
-}
+const inFolder = (line: string) => kvctlOk(line, { cwd: folder });
 
 /** Starts the next of n1, n2 and n3. `ID` in the flags stands for its id. */
 function startNode(flags: string): NodeProcess {
@@ -58,17 +51,18 @@ function untilWarned(node: NodeProcess, event: string): Promise<void> {
 }
 
 test('the single-node example of serve --help works, and logs no warning', async () => {
-  const [, flags = ''] = /single node.*\n +kvctl serve (.*)/.exec(kvctl('serve --help')) ?? [];
+  const [, flags = ''] =
+    /single node.*\n +kvctl serve (.*)/.exec(await inFolder('serve --help')) ?? [];
   const node = startNode(flags.replace('127.0.0.1:7101', endpoints[0] as string));
   await untilLogged(node, 'cluster.finalized');
   await untilLogged(node, 'node.started');
   expect(warningsOf(node)).toEqual([]);
-  kvctl(`put greeting hello --endpoints ${node.endpoint}`);
-  expect(kvctl(`get greeting --endpoints ${node.endpoint}`)).toContain('hello');
+  await inFolder(`put greeting hello --endpoints ${node.endpoint}`);
+  expect(await inFolder(`get greeting --endpoints ${node.endpoint}`)).toContain('hello');
 });
 
 test.each(['with', 'without'])('three new nodes %s TLS warn only once one fails', async (tls) => {
-  if (tls === 'with') kvctl(`cert init prod --members ${members}`);
+  if (tls === 'with') await inFolder(`cert init prod --members ${members}`);
   const flags = tls === 'with' ? '--identity prod/ID.pem' : `--node ID --members ${members}`;
   const first = startNode(`${flags} --data ID`);
   await untilLogged(first, 'peer.dead');
@@ -86,7 +80,8 @@ test.each(['with', 'without'])('three new nodes %s TLS warn only once one fails'
 
 test.each(['name', 'CA'])('a new node warns of a peer with another cluster %s', async (what) => {
   if (what === 'CA')
-    for (const id of ['n1', 'n2']) kvctl(`cert init prod --members ${members} --in ca-${id}`);
+    for (const id of ['n1', 'n2'])
+      await inFolder(`cert init prod --members ${members} --in ca-${id}`);
   const flags =
     what === 'CA' ? '--identity ca-ID/ID.pem' : `--node ID --members ${members} --cluster ID`;
   const first = startNode(`${flags} --data ID`);
@@ -95,9 +90,9 @@ test.each(['name', 'CA'])('a new node warns of a peer with another cluster %s', 
   expect(warningsOf(first).join()).not.toContain('"peer":"n3"');
 });
 
-test('the cert add command of growing.md creates the identity of a new node', () => {
+test('the cert add command of growing.md creates the identity of a new node', async () => {
   const page = readFileSync('cluster/docs/growing.md', 'utf8');
-  kvctl(`cert init prod --members ${members}`);
-  kvctl(/`kvctl (cert add .*?)`/.exec(page)?.[1] ?? '');
-  expect(kvctl('cert show prod/n4.pem')).toContain('n4');
+  await inFolder(`cert init prod --members ${members}`);
+  await inFolder(/`kvctl (cert add .*?)`/.exec(page)?.[1] ?? '');
+  expect(await inFolder('cert show prod/n4.pem')).toContain('n4');
 });

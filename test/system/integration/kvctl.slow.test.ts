@@ -1,21 +1,18 @@
-import { spawn, type ChildProcessByStdio } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
-import type { Readable, Writable } from 'node:stream';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { runCommand } from '../../../cli/run-command.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
-import { built } from '../../support/paths.js';
+import { kvctl, KVCTL, startKvctl, type KvctlResult } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 // Runs the built kvctl as people do, on three real nodes, and checks its output and exit codes.
 
-const KVCTL = built('cli/kvctl.js');
 const CITY_KEY = 'city/{country}/{name}/{lat},{lng}';
 
 let cluster: ProcessCluster;
@@ -33,44 +30,18 @@ afterAll(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-interface Ended {
-  readonly code: number | null;
-  readonly stdout: string;
-  readonly stderr: string;
-}
+const options = () => ({ cwd: folder, endpoints: cluster.endpoints });
+const onCluster = (...args: string[]) => kvctl(args, options());
+const withInput = (input: string | Buffer, ...args: string[]) =>
+  kvctl(args, { ...options(), input });
 
-type Kvctl = ChildProcessByStdio<Writable, Readable, Readable>;
-
-function launch(args: readonly string[], environment: NodeJS.ProcessEnv = {}): Kvctl {
-  return spawn(process.execPath, [KVCTL, ...args], {
-    cwd: folder,
-    env: { ...process.env, KVCTL_ENDPOINTS: cluster.endpoints.join(','), ...environment },
-    stdio: ['pipe', 'pipe', 'pipe'],
-  });
-}
-
-async function ended(child: Kvctl): Promise<Ended & { readonly bytes: Buffer }> {
-  const out: Buffer[] = [];
-  let stderr = '';
-  child.stdout.on('data', (part: Buffer) => out.push(part));
-  child.stderr.setEncoding('utf8').on('data', (part: string) => (stderr += part));
-  const [code] = (await once(child, 'close')) as [number | null];
-  const bytes = Buffer.concat(out);
-  return { code, stdout: bytes.toString(), stderr, bytes };
-}
-
-function kvctl(...args: string[]): ReturnType<typeof ended> {
-  return kvctlWith('', ...args);
-}
-
-function kvctlWith(input: string | Buffer, ...args: string[]): ReturnType<typeof ended> {
-  const child = launch(args);
-  child.stdin.end(input);
-  return ended(child);
+async function bytesOf(...args: string[]): Promise<Buffer> {
+  const { stdout } = await kvctl(args, { ...options(), encoding: 'hex' });
+  return Buffer.from(stdout, 'hex');
 }
 
 /** For commands that read no input. It saves the start of a process. */
-async function inProcess(args: readonly string[]): Promise<Ended> {
+async function inProcess(args: readonly string[]): Promise<KvctlResult> {
   const written = { stdout: '', stderr: '' };
   for (const stream of ['stdout', 'stderr'] as const) {
     vi.spyOn(process[stream], 'write').mockImplementation((text) => {
@@ -89,16 +60,14 @@ async function inProcess(args: readonly string[]): Promise<Ended> {
   }
 }
 
-/** Runs a shell script that may call kvctl, and returns its output. */
-async function shell(script: string, input: string): Promise<string> {
-  const kvctlFunction = `kvctl() { "${process.execPath}" "${KVCTL}" "$@"; }`;
-  const child = spawn('bash', ['-c', `${kvctlFunction}\n${script}`], {
-    cwd: folder,
-    env: { ...process.env, KVCTL_ENDPOINTS: cluster.endpoints.join(',') },
-    stdio: ['pipe', 'pipe', 'pipe'],
-  });
-  child.stdin.end(input);
-  return (await ended(child)).stdout;
+/** Runs a script of bash that may call kvctl. */
+function inBash(script: string): Promise<KvctlResult> {
+  const SCRIPT = `kvctl_command=("$@"); kvctl() { "\${kvctl_command[@]}" "$@"; }\n${script}`;
+  return kvctl([], { ...options(), env: { SCRIPT }, script: 'exec bash -c "$SCRIPT" bash "$@"' });
+}
+
+async function shell(script: string): Promise<string> {
+  return (await inBash(script)).stdout;
 }
 
 function file(name: string): string {
@@ -107,10 +76,14 @@ function file(name: string): string {
 
 describe('keys', () => {
   test('are put, got and deleted, with only data on stdout', async () => {
-    expect(await kvctl('put', 'greeting', 'hello')).toMatchObject({ code: 0, stderr: '' });
-    expect(await kvctl('get', 'greeting')).toMatchObject({ code: 0, stdout: 'hello', stderr: '' });
-    expect(await kvctl('del', 'greeting')).toMatchObject({ code: 0, stderr: '' });
-    expect(await kvctl('get', 'greeting')).toMatchObject({
+    expect(await onCluster('put', 'greeting', 'hello')).toMatchObject({ code: 0, stderr: '' });
+    expect(await onCluster('get', 'greeting')).toMatchObject({
+      code: 0,
+      stdout: 'hello',
+      stderr: '',
+    });
+    expect(await onCluster('del', 'greeting')).toMatchObject({ code: 0, stderr: '' });
+    expect(await onCluster('get', 'greeting')).toMatchObject({
       code: 3,
       stdout: '',
       stderr: expect.stringContaining('greeting is absent'),
@@ -118,9 +91,9 @@ describe('keys', () => {
   });
 
   test('have their version in machine output, and a receipt with --receipt', async () => {
-    const put = await kvctl('put', 'machine', 'made', '-o', 'json', '--consistency', 'all');
+    const put = await onCluster('put', 'machine', 'made', '-o', 'json', '--consistency', 'all');
     const { version } = JSON.parse(put.stdout) as { version: string };
-    const get = await kvctl('get', 'machine', '--receipt', '-o', 'jsonl');
+    const get = await onCluster('get', 'machine', '--receipt', '-o', 'jsonl');
     expect(JSON.parse(get.stdout)).toMatchObject({
       key: 'machine',
       found: true,
@@ -128,40 +101,42 @@ describe('keys', () => {
       version,
       receipt: { needed: 2, replicas: expect.arrayContaining([{ node: 'n1' }].map(partly)) },
     });
-    expect((await kvctl('get', 'machine', '--with-version')).stdout).toBe(`${version}\tmade`);
+    expect((await onCluster('get', 'machine', '--with-version')).stdout).toBe(`${version}\tmade`);
   });
 
   test('and values may be any bytes', async () => {
     const value = Buffer.from([0, 255, 10, 13, 195]);
-    expect((await kvctlWith(value, 'put', '00ff', '--key-hex')).code).toBe(0);
-    expect((await kvctl('get', '0x00FF', '--key-hex')).bytes).toEqual(value);
-    const json = await kvctl('get', '00ff', '--key-hex', '-o', 'json');
+    expect((await withInput(value, 'put', '00ff', '--key-hex')).code).toBe(0);
+    expect(await bytesOf('get', '0x00FF', '--key-hex')).toEqual(value);
+    const json = await onCluster('get', '00ff', '--key-hex', '-o', 'json');
     expect(JSON.parse(json.stdout)).toMatchObject({
       key: { base64: 'AP8=' },
       value: { base64: value.toString('base64') },
     });
     writeFileSync(file('value.bin'), value);
-    expect((await kvctl('put', 'from-file', '--file', 'value.bin')).code).toBe(0);
-    expect((await kvctl('get', 'from-file')).bytes).toEqual(value);
+    expect((await onCluster('put', 'from-file', '--file', 'value.bin')).code).toBe(0);
+    expect(await bytesOf('get', 'from-file')).toEqual(value);
   });
 
   test('are scanned in both directions, by prefix or range', async () => {
     await kv.putMany(['s/a', 's/b', 's/c', 't'].map((key) => [key, `value of ${key}`] as const));
     const keys = async (...args: string[]) =>
-      (await kvctl('scan', ...args, '--keys-only', '-o', 'raw')).stdout.trim().split('\n');
+      (await onCluster('scan', ...args, '--keys-only', '-o', 'raw')).stdout.trim().split('\n');
     expect(await keys('s/')).toEqual(['s/a', 's/b', 's/c']);
     expect(await keys('--from', 's/b', '--to', 't')).toEqual(['s/b', 's/c']);
     expect(await keys('--prefix', 's/', '--reverse', '--limit', '2')).toEqual(['s/c', 's/b']);
-    expect((await kvctl('scan', 's/', '--limit', '1', '-o', 'raw')).stdout).toBe(
+    expect((await onCluster('scan', 's/', '--limit', '1', '-o', 'raw')).stdout).toBe(
       's/a\tvalue of s/a\n',
     );
-    expect((await kvctl('scan', 's/')).stdout).toMatch(/^KEY +VALUE +VERSION\ns\/a +value of s\/a/);
-    expect(JSON.parse((await kvctl('scan', 'nothing/', '-o', 'json')).stdout)).toEqual([]);
+    expect((await onCluster('scan', 's/')).stdout).toMatch(
+      /^KEY +VALUE +VERSION\ns\/a +value of s\/a/,
+    );
+    expect(JSON.parse((await onCluster('scan', 'nothing/', '-o', 'json')).stdout)).toEqual([]);
   });
 
   test('are counted, listed and measured by prefix', async () => {
     await kv.putMany(['l/a\n', 'l/b/1', 'l/b/2', 'l/c:d/3'].map((key) => [key, '12345'] as const));
-    const printed = async (...args: string[]) => (await kvctl(...args)).stdout;
+    const printed = async (...args: string[]) => (await onCluster(...args)).stdout;
     expect(await printed('count', 'l/')).toBe('4\n');
     expect(await printed('count', '6c2f62', '--key-hex', '-o', 'jsonl')).toBe('{"count":2}\n');
     expect(await printed('ls', 'l/')).toBe('l/a\\n\nl/b/\nl/c:d/\n');
@@ -170,7 +145,7 @@ describe('keys', () => {
     ]);
     expect(await printed('du', 'l/', '-o', 'raw')).toBe('2\t20\tl/b/\n1\t12\tl/c:d/\n4\t41\tl/\n');
     expect(await printed('du', 'l/z')).toMatch(/^ +KEYS +SIZE +PREFIX\n +0 +0 B +\(total\)\n$/);
-    expect((await kvctl('ls', '--delimiter', '')).code).toBe(2);
+    expect((await onCluster('ls', '--delimiter', '')).code).toBe(2);
   });
 
   test('are read and written in batches, with one answer per line', async () => {
@@ -180,7 +155,7 @@ describe('keys', () => {
       '{"op":"get","key":"batch/none"}',
       '{"op":"put","key":"","value":"1"}',
     ];
-    const { code, stdout } = await kvctlWith(lines.join('\n'), 'batch');
+    const { code, stdout } = await withInput(lines.join('\n'), 'batch');
     expect(code).toBe(1);
     expect(
       stdout
@@ -195,12 +170,12 @@ describe('keys', () => {
     ]);
     expect(await kv.get('batch/a')).toBe('1');
     const array = '[\n{"op":"put","key":"batch/b","value":"1"},\n{"op":"get","key":"batch/a"}\n]';
-    const answers = (await kvctlWith(array, 'batch')).stdout.trim().split('\n');
+    const answers = (await withInput(array, 'batch')).stdout.trim().split('\n');
     expect(answers.map((line) => JSON.parse(line) as unknown)).toMatchObject([
       { ok: true, op: 'put', key: 'batch/b' },
       { ok: true, op: 'get', key: 'batch/a', value: '1' },
     ]);
-    expect(await kvctlWith('[]\n', 'batch')).toMatchObject({ code: 0, stdout: '' });
+    expect(await withInput('[]\n', 'batch')).toMatchObject({ code: 0, stdout: '' });
   });
 });
 
@@ -208,20 +183,20 @@ describe('a value', () => {
   test('can be piped in, and is refused if it is missing', async () => {
     await kv.put('piped', 'before');
     for (const nothing of ['</dev/null', '<&-']) {
-      expect(await shell(`kvctl put piped ${nothing} || echo $?`, '')).toBe('2\n');
+      expect(await shell(`kvctl put piped ${nothing} || echo $?`)).toBe('2\n');
     }
-    expect(await shell(': | kvctl put piped || echo $?', '')).toBe('2\n');
+    expect(await shell(': | kvctl put piped || echo $?')).toBe('2\n');
     expect(await kv.get('piped')).toBe('before');
-    expect(await kvctl('put', 'piped')).toMatchObject({
+    expect(await onCluster('put', 'piped')).toMatchObject({
       code: 2,
       stderr: expect.stringContaining("'' for an empty one"),
     });
-    expect((await kvctlWith('sent', 'put', 'piped')).code).toBe(0);
+    expect((await withInput('sent', 'put', 'piped')).code).toBe(0);
     expect(await kv.get('piped')).toBe('sent');
     writeFileSync(file('value.txt'), 'redirected');
-    await shell('kvctl put piped < value.txt; printf sent | kvctl put piped/2', '');
+    await shell('kvctl put piped < value.txt; printf sent | kvctl put piped/2');
     expect(await kv.getMany(['piped', 'piped/2'])).toEqual(['redirected', 'sent']);
-    await shell('kvctl put piped -; kvctl put piped/2 ""', '');
+    await shell('kvctl put piped -; kvctl put piped/2 ""');
     expect(await kv.getMany(['piped', 'piped/2'])).toEqual(['', '']);
   });
 
@@ -231,7 +206,7 @@ describe('a value', () => {
       writeFileSync(file('list'), 'a 1\nb\nc 3\n');
       const loop = 'while read key value; do kvctl put list/$key $value >&2 || echo $key; done';
       for (const script of [`${loop} < list`, `cat list | ${loop}`]) {
-        expect(await shell(script, '')).toBe('b\n');
+        expect(await shell(script)).toBe('b\n');
         expect(await kv.getMany(['list/a', 'list/b', 'list/c'])).toEqual(['1', undefined, '3']);
       }
     },
@@ -240,15 +215,15 @@ describe('a value', () => {
   test('or a key that begins with - must follow --', async () => {
     const refused = { code: 2, stdout: '', stderr: expect.stringContaining('goes after --') };
     for (const word of ['-Xmx512m', '-V', '--version', '-o']) {
-      expect(await kvctl('put', 'dash', word)).toMatchObject(refused);
+      expect(await onCluster('put', 'dash', word)).toMatchObject(refused);
     }
-    expect(await kvctl('cert', 'init', 'p', '--kubernetes')).toMatchObject({
+    expect(await onCluster('cert', 'init', 'p', '--kubernetes')).toMatchObject({
       code: 2,
       stderr: expect.not.stringContaining('goes after --'),
     });
-    expect((await kvctl('put', 'dash', '--', '-V')).code).toBe(0);
+    expect((await onCluster('put', 'dash', '--', '-V')).code).toBe(0);
     expect(await kv.get('dash')).toBe('-V');
-    expect((await kvctl('-V')).stdout).toMatch(/^\d+\.\d+\.\d+\n$/);
+    expect((await onCluster('-V')).stdout).toMatch(/^\d+\.\d+\.\d+\n$/);
   });
 
   test.skipIf(process.platform === 'win32')(
@@ -256,7 +231,7 @@ describe('a value', () => {
     async () => {
       await kv.put('n/\ufffd', 'stays');
       const refusals = "kvctl del $'n/\\xe9' 2>&1; kvctl put n $'\\xe9' 2>&1";
-      expect(await shell(refusals, '')).toMatch(/is not UTF-8.*--key-hex.*is not UTF-8/s);
+      expect(await shell(refusals)).toMatch(/is not UTF-8.*--key-hex.*is not UTF-8/s);
       expect(await kv.get('n/\ufffd')).toBe('stays');
     },
   );
@@ -264,22 +239,24 @@ describe('a value', () => {
 
 describe('values that expire', () => {
   test('are shown with the time of expiry by all commands', async () => {
-    const put = await kvctl('put', 'ttl/long', 'v', '--ttl', '1h', '-o', 'json');
+    const put = await onCluster('put', 'ttl/long', 'v', '--ttl', '1h', '-o', 'json');
     const { writtenAt, expiresAt } = JSON.parse(put.stdout) as Record<string, string>;
     expect(Date.parse(expiresAt as string) - Date.parse(writtenAt as string)).toBe(3_600_000);
-    const got = await kvctl('get', 'ttl/long', '-o', 'json');
+    const got = await onCluster('get', 'ttl/long', '-o', 'json');
     expect(JSON.parse(got.stdout)).toMatchObject({ value: 'v', expiresAt });
-    await kvctl('put', 'ttl/stays', 'w');
-    const table = (await kvctl('scan', 'ttl/', '--keys-only')).stdout.split('\n');
+    await onCluster('put', 'ttl/stays', 'w');
+    const table = (await onCluster('scan', 'ttl/', '--keys-only')).stdout.split('\n');
     expect(table[0]).toMatch(/^KEY +VERSION +EXPIRES AT$/);
     expect(table[1]).toMatch(new RegExp(`^ttl/long .* ${expiresAt}$`));
     expect(table[2]).toMatch(/^ttl\/stays .* -$/);
-    expect((await kvctl('explain', 'ttl/long')).stdout).toContain(`found, expires ${expiresAt}`);
+    expect((await onCluster('explain', 'ttl/long')).stdout).toContain(
+      `found, expires ${expiresAt}`,
+    );
 
-    const exported = (await kvctl('export', '--prefix', 'ttl/')).stdout;
-    await kvctl('del', 'ttl/long', 'ttl/stays');
-    expect((await kvctlWith(exported, 'import')).code).toBe(0);
-    const restored = await kvctl('scan', 'ttl/', '-o', 'jsonl');
+    const exported = (await onCluster('export', '--prefix', 'ttl/')).stdout;
+    await onCluster('del', 'ttl/long', 'ttl/stays');
+    expect((await withInput(exported, 'import')).code).toBe(0);
+    const restored = await onCluster('scan', 'ttl/', '-o', 'jsonl');
     const lines = restored.stdout.trim().split('\n');
     expect(lines.map((line) => JSON.parse(line) as unknown)).toMatchObject([
       { key: 'ttl/long', value: 'v', expiresAt },
@@ -289,16 +266,16 @@ describe('values that expire', () => {
   });
 
   test('are absent after they have expired, and are then not imported', async () => {
-    const put = await kvctl('put', 'brief/a', 'v', '--ttl', '1s', '-o', 'json');
+    const put = await onCluster('put', 'brief/a', 'v', '--ttl', '1s', '-o', 'json');
     const { expiresAt } = JSON.parse(put.stdout) as { expiresAt: string };
-    await kvctlWith('{"op":"put","key":"brief/b","value":"v","ttl":"1s"}', 'batch');
+    await withInput('{"op":"put","key":"brief/b","value":"v","ttl":"1s"}', 'batch');
     const brief = ['brief/a', 'brief/b'];
     await eventually('both have expired', async () =>
       (await kv.getMany(brief)).every((value) => value === undefined),
     );
-    expect(await kvctl('get', 'brief/a')).toMatchObject({ code: 3, stdout: '' });
-    expect((await kvctl('scan', 'brief/', '--keys-only', '-o', 'raw')).stdout).toBe('');
-    const explained = await kvctl('explain', 'brief/a');
+    expect(await onCluster('get', 'brief/a')).toMatchObject({ code: 3, stdout: '' });
+    expect((await onCluster('scan', 'brief/', '--keys-only', '-o', 'raw')).stdout).toBe('');
+    const explained = await onCluster('explain', 'brief/a');
     expect(explained.stdout).toContain(`found, expired ${expiresAt}`);
     expect(explained.stdout).toContain('a value that has expired, so the key is absent');
 
@@ -306,7 +283,7 @@ describe('values that expire', () => {
       `{"key":"brief/a","value":"v","expiresAt":"${expiresAt}"}`,
       '{"key":"brief/c","value":"v","ttl":"1h"}',
     ];
-    const imported = await kvctlWith(lines.join('\n'), 'import', '-o', 'json');
+    const imported = await withInput(lines.join('\n'), 'import', '-o', 'json');
     expect(imported.code).toBe(0);
     expect(JSON.parse(imported.stdout)).toMatchObject({ stored: 1, expired: 1, rejected: 0 });
     expect(await kv.get('brief/a')).toBeUndefined();
@@ -319,15 +296,18 @@ describe('del --prefix', () => {
   test('deletes all keys with that prefix, and no others', async () => {
     const keys = Array.from({ length: 2_100 }, (_, at) => `gone/${at}`);
     await kv.putMany([...keys, 'gone', 'gone0'].map((key) => [key, 'v'] as const));
-    const { code, stdout } = await kvctl('del', '--prefix', 'gone/', '-o', 'json');
+    const { code, stdout } = await onCluster('del', '--prefix', 'gone/', '-o', 'json');
     expect({ code, view: JSON.parse(stdout) as unknown }).toEqual({
       code: 0,
       view: { deleted: keys.length },
     });
-    const left = (await kvctl('scan', 'gone', '--keys-only', '-o', 'raw')).stdout;
+    const left = (await onCluster('scan', 'gone', '--keys-only', '-o', 'raw')).stdout;
     expect(left).toBe('gone\ngone0\n');
     const linearizable = ['--prefix', 'gone', '--consistency', 'LINEARIZABLE'];
-    expect(await kvctl('del', ...linearizable)).toMatchObject({ code: 0, stdout: 'deleted  2\n' });
+    expect(await onCluster('del', ...linearizable)).toMatchObject({
+      code: 0,
+      stdout: 'deleted  2\n',
+    });
   });
 });
 
@@ -356,7 +336,7 @@ describe('an error', () => {
   });
 
   test('in usage has the same machine output as other errors', async () => {
-    const { code, stderr } = await kvctl('get', 'x', '--bogus', '-o', 'json');
+    const { code, stderr } = await onCluster('get', 'x', '--bogus', '-o', 'json');
     expect(code).toBe(2);
     const { error } = JSON.parse(stderr) as { error: unknown };
     expect(error).toMatchObject({ code: 'USAGE', message: "unknown option '--bogus'" });
@@ -365,25 +345,26 @@ describe('an error', () => {
   test('because no node is reachable exits with 5, and says whether a write may have taken effect', async () => {
     const [port] = await freePorts(1);
     const endpoints = ['--endpoints', `127.0.0.1:${port}`, '--timeout', '1s'];
-    const { code, stderr } = await kvctl('put', 'a', 'b', '-o', 'json', ...endpoints);
+    const { code, stderr } = await onCluster('put', 'a', 'b', '-o', 'json', ...endpoints);
     expect(code).toBe(5);
     expect(JSON.parse(stderr)).toMatchObject({ error: { code: 'UNAVAILABLE', outcome: 'none' } });
-    expect((await kvctl('cluster', 'status', ...endpoints)).code).toBe(5);
+    expect((await onCluster('cluster', 'status', ...endpoints)).code).toBe(5);
   });
 
   test('has no colours in a pipe, and help goes to stdout', async () => {
     // In CI too, where colour libraries would otherwise colour pipes.
-    const { stderr } = await ended(launch(['get', 'x', '--consistency', 'MOST'], { CI: 'true' }));
-    const { code, stdout } = await ended(launch(['import', '--help'], { CI: 'true' }));
+    const inCi = { ...options(), env: { CI: 'true' } };
+    const { stderr } = await kvctl(['get', 'x', '--consistency', 'MOST'], inCi);
+    const { code, stdout } = await kvctl(['import', '--help'], inCi);
     expect(code).toBe(0);
     expect(stdout).toContain("kvctl import cities.json --key 'city/{country}");
     expect(stdout + stderr).not.toContain('\u001b');
     expect(stdout).toContain('--consistency');
-    expect((await kvctl('serve', '--help')).stdout).not.toContain('--consistency');
+    expect((await onCluster('serve', '--help')).stdout).not.toContain('--consistency');
   });
 
   test('about one of several keys names that key, and how many were not tried', async () => {
-    const { code, stdout, stderr } = await kvctl('del', 'first', '', 'third', '-o', 'raw');
+    const { code, stdout, stderr } = await onCluster('del', 'first', '', 'third', '-o', 'raw');
     expect(code).toBe(2);
     expect(stdout.trim().split('\n')).toHaveLength(1);
     expect(stderr).toContain('key 2 of 3, ""; 1 after it not tried: key: must not be empty');
@@ -391,11 +372,8 @@ describe('an error', () => {
 
   test.skipIf(process.platform !== 'linux')('while writing the output is reported', async () => {
     await kv.put('full', 'disk');
-    const child = spawn('sh', ['-c', `"${process.execPath}" "${KVCTL}" get full > /dev/full`], {
-      env: { ...process.env, KVCTL_ENDPOINTS: cluster.endpoints.join(',') },
-      stdio: ['pipe', 'pipe', 'pipe'],
-    });
-    expect(await ended(child)).toMatchObject({
+    const script = '"$@" > /dev/full';
+    expect(await kvctl('get full', { ...options(), script })).toMatchObject({
       code: 1,
       stderr: expect.stringContaining('[ENOSPC]'),
     });
@@ -405,12 +383,11 @@ describe('an error', () => {
     await kv.putMany(
       Array.from({ length: 2_000 }, (_, i) => [`pipe/${i}`, 'x'.repeat(1_000)] as const),
     );
-    const child = launch(['scan', 'pipe/', '-o', 'raw']);
+    const { child, ended } = startKvctl(['scan', 'pipe/', '-o', 'raw'], options());
     child.stdin.end();
-    const end = ended(child);
     await once(child.stdout, 'data');
     child.stdout.destroy();
-    expect(await end).toMatchObject({ code: 0, stderr: '' });
+    expect(await ended).toMatchObject({ code: 0, stderr: '' });
   });
 });
 
@@ -427,8 +404,10 @@ describe('import and export', () => {
     const victim = cluster.node('n2');
     const half = Math.floor(cities.length / 2);
     const texts = cities.map((city) => JSON.stringify(city));
-    const child = launch(['import', '--key', CITY_KEY, '-o', 'json', '--concurrency', '64']);
-    const end = ended(child);
+    const { child, ended } = startKvctl(
+      ['import', '--key', CITY_KEY, '-o', 'json', '--concurrency', '64'],
+      options(),
+    );
     child.stdin.write(`[${texts.slice(0, half).join(',\n')},`);
     // Not the last record that was sent, because its end is known only at the next comma.
     await eventually('half of the cities stored', async () => {
@@ -436,7 +415,7 @@ describe('import and export', () => {
     });
     await victim.stop('SIGKILL');
     child.stdin.end(`${texts.slice(half).join(',\n')}]`);
-    const { code, stdout } = await end;
+    const { code, stdout } = await ended;
     victim.launch();
     await cluster.ready();
     expect(code).toBe(0);
@@ -446,7 +425,7 @@ describe('import and export', () => {
       duplicates: 0,
     });
 
-    const exported = await kvctl('export', '--prefix', 'city/', '--values', 'out.json');
+    const exported = await onCluster('export', '--prefix', 'city/', '--values', 'out.json');
     expect(exported.code).toBe(0);
     const back = JSON.parse(readFileSync(file('out.json'), 'utf8')) as Record<string, string>[];
     expect(back.map(keyOf).sort()).toEqual(cities.map(keyOf).sort());
@@ -457,19 +436,18 @@ describe('import and export', () => {
   test('an interrupted import continues where it stopped', async () => {
     const lines = Array.from({ length: 100 }, (_, i) => `{"id":${i}}\n`);
     const args = ['import', '--key', 'resume/{id}', '--resume-file', 'resume', '-o', 'json'];
-    const first = launch(args);
-    const firstEnd = ended(first);
-    first.stdin.write(lines.slice(0, 60).join(''));
+    const first = startKvctl(args, options());
+    first.child.stdin.write(lines.slice(0, 60).join(''));
     await eventually('60 records stored', async () => (await kv.get('resume/59')) !== undefined);
-    first.kill('SIGINT');
-    const interrupted = await firstEnd;
+    first.child.kill('SIGINT');
+    const interrupted = await first.ended;
     expect(interrupted.code).toBe(130);
     expect(interrupted.stderr).toContain('run the same command again');
     const { records } = JSON.parse(readFileSync(file('resume'), 'utf8')) as { records: number };
     expect(records).toBeGreaterThan(0);
     expect(records).toBeLessThanOrEqual(60);
 
-    const second = await kvctlWith(lines.join(''), ...args);
+    const second = await withInput(lines.join(''), ...args);
     expect(second.code).toBe(0);
     expect(JSON.parse(second.stdout)).toMatchObject({
       resumedAfter: records,
@@ -486,7 +464,7 @@ describe('import and export', () => {
       `id,name\n1,a\n2\n3,${'x'.repeat(1_100_000)}\n1,again\n,nameless\n`,
     );
     const plan = ['--key', 'mixed/{id}', '--value', 'name', '--rejects', 'rejects'];
-    const { code, stdout, stderr } = await kvctl('import', 'mixed.csv', ...plan, '-o', 'json');
+    const { code, stdout, stderr } = await onCluster('import', 'mixed.csv', ...plan, '-o', 'json');
     expect(code).toBe(1);
     expect(JSON.parse(stdout)).toMatchObject({ stored: 3, rejected: 2, duplicates: 1 });
     expect(stderr).toContain('the later record wins');
@@ -508,7 +486,7 @@ describe('import and export', () => {
   });
 
   test('the error for a truncated input names line and byte', async () => {
-    expect(await kvctlWith('[{"id":1},{"id"', 'import', '--key', 'broken/{id}')).toMatchObject({
+    expect(await withInput('[{"id":1},{"id"', 'import', '--key', 'broken/{id}')).toMatchObject({
       code: 1,
       stderr: expect.stringContaining('line 1 (byte 15): the input ends before its array does'),
     });
@@ -516,30 +494,30 @@ describe('import and export', () => {
 
   test('import reads what export writes, for any bytes', async () => {
     await kv.put('moved/a', 'text');
-    await kvctlWith(Buffer.from([255, 0]), 'put', 'moved/b');
-    const exported = await kvctl('export', '--prefix', 'moved/');
-    await kvctl('del', 'moved/a', 'moved/b');
-    expect((await kvctlWith(exported.stdout, 'import')).code).toBe(0);
+    await withInput(Buffer.from([255, 0]), 'put', 'moved/b');
+    const exported = await onCluster('export', '--prefix', 'moved/');
+    await onCluster('del', 'moved/a', 'moved/b');
+    expect((await withInput(exported.stdout, 'import')).code).toBe(0);
     expect(await kv.get('moved/a')).toBe('text');
-    expect((await kvctl('get', 'moved/b')).bytes).toEqual(Buffer.from([255, 0]));
+    expect(await bytesOf('get', 'moved/b')).toEqual(Buffer.from([255, 0]));
   });
 
   test('of an unclear file nothing is stored, and the error names the option that helps', async () => {
     const rows = Array.from({ length: 20_000 }, (_, at) => `${at};x`).join('\r\n');
     writeFileSync(file('umlaut.csv'), Buffer.from(`Nr;Ort\r\n${rows}\r\nz;Z\u00fcrich`, 'latin1'));
     const plan = ['import', 'umlaut.csv', '--key', 'ort/{nr}', '--value', 'Ort', '--ttl', '1h'];
-    const refused = await kvctl(...plan);
+    const refused = await onCluster(...plan);
     expect(refused).toMatchObject({ code: 1, stdout: '' });
     expect(refused.stderr).toContain('Nothing was stored.');
     expect(refused.stderr).toContain('line 20002 is not UTF-8');
     expect(refused.stderr).toContain('give --encoding windows-1252');
-    expect((await kvctl('scan', 'ort/', '--keys-only', '-o', 'raw')).stdout).toBe('');
-    expect((await kvctl(...plan, '--encoding', 'windows-1252')).code).toBe(0);
+    expect((await onCluster('scan', 'ort/', '--keys-only', '-o', 'raw')).stdout).toBe('');
+    expect((await onCluster(...plan, '--encoding', 'windows-1252')).code).toBe(0);
     expect(await kv.getMany(['ort/0', 'ort/z'])).toEqual(['x', 'Zürich']);
   });
 
   test('records before a syntax error in an array are stored, and the message says so', async () => {
-    const { code, stderr } = await kvctlWith('[{"id":1},\n{"id":2},]', 'import', '--key', 'f/{id}');
+    const { code, stderr } = await withInput('[{"id":1},\n{"id":2},]', 'import', '--key', 'f/{id}');
     expect(code).toBe(1);
     expect(stderr).toContain('Stored before the error: 2 records');
     expect(stderr).toContain('line 2 (byte 20): a record was expected before ]');
@@ -547,16 +525,16 @@ describe('import and export', () => {
   });
 
   test('CSV for Excel begins with a byte order mark', async () => {
-    await kvctl('put', 'sheet/1', '{"name":"Zoë","price":"1,50"}');
+    await onCluster('put', 'sheet/1', '{"name":"Zoë","price":"1,50"}');
     const sheet = ['export', '--prefix', 'sheet/', '--values', '--bom', '--separator', ';'];
-    const { stdout } = await kvctl(...sheet, '--format', 'csv');
+    const { stdout } = await onCluster(...sheet, '--format', 'csv');
     expect(stdout).toBe('\ufeffname;price\nZoë;"1,50"\n');
-    expect(await kvctl(...sheet)).toMatchObject({ code: 2 });
+    expect(await onCluster(...sheet)).toMatchObject({ code: 2 });
   });
 
   test('a failed export leaves no file', async () => {
     await kv.put('unsayable/a', 'no json');
-    const { code, stderr } = await kvctl(
+    const { code, stderr } = await onCluster(
       'export',
       '--prefix',
       'unsayable/',
@@ -572,52 +550,57 @@ describe('import and export', () => {
 describe('the cluster', () => {
   test('shows its members, its placement and its clocks', async () => {
     const members = JSON.parse(
-      (await kvctl('cluster', 'members', '-o', 'json')).stdout,
+      (await onCluster('cluster', 'members', '-o', 'json')).stdout,
     ) as object[];
     expect(members).toMatchObject([{ id: 'n1' }, { id: 'n2' }, { id: 'n3' }]);
-    const placed = await kvctl('cluster', 'placement', '--key', 'a', '-o', 'json');
+    const placed = await onCluster('cluster', 'placement', '--key', 'a', '-o', 'json');
     expect(JSON.parse(placed.stdout)).toMatchObject({ preference: kv.preferenceOf('a') });
-    const clocks = JSON.parse((await kvctl('clock', '-o', 'json')).stdout) as object[];
+    const clocks = JSON.parse((await onCluster('clock', '-o', 'json')).stdout) as object[];
     expect(clocks).toMatchObject(
       ['n1', 'n2', 'n3'].map((id) => ({ id, reachable: true, quarantined: false })),
     );
-    expect((await kvctl('node', 'status', 'n2')).stdout).toMatch(/^node +n2 at /);
+    expect((await onCluster('node', 'status', 'n2')).stdout).toMatch(/^node +n2 at /);
   });
 
   test('explains a key: all copies, and why one of them wins', async () => {
     await kv.put('explained', 'value', { consistency: 'ALL' });
-    const { code, stdout } = await kvctl('explain', 'explained', '-o', 'json');
+    const { code, stdout } = await onCluster('explain', 'explained', '-o', 'json');
     expect(code).toBe(0);
     const { replicas, winners } = JSON.parse(stdout) as { replicas: object[]; winners: string[] };
     expect(replicas).toHaveLength(3);
     expect(replicas[0]).toMatchObject({ result: 'found', valueBytes: 5, tombstone: false });
     expect(winners.sort()).toEqual(['n1', 'n2', 'n3']);
     const ofOne = ['explain', 'explained', '--endpoints', cluster.node('n2').endpoint];
-    expect((await kvctl(...ofOne)).stdout).toMatch(/^explained {2}partition \d+, as n2 sees it\n/);
-    expect(JSON.parse((await kvctl(...ofOne, '-o', 'json')).stdout)).toHaveProperty('seenBy', 'n2');
+    expect((await onCluster(...ofOne)).stdout).toMatch(
+      /^explained {2}partition \d+, as n2 sees it\n/,
+    );
+    expect(JSON.parse((await onCluster(...ofOne, '-o', 'json')).stdout)).toHaveProperty(
+      'seenBy',
+      'n2',
+    );
   });
 
   test('names a node that cannot be reached, and shows the others', async () => {
     const victim = cluster.node('n3');
     await victim.stop('SIGKILL');
-    const { code, stdout, stderr } = await kvctl('cluster', 'status');
+    const { code, stdout, stderr } = await onCluster('cluster', 'status');
     expect(code).toBe(5);
     expect(stdout).toMatch(/^n3 .* unreachable /m);
     expect(stdout).toMatch(/^n1 .* serving /m);
     expect(stderr).toContain('1 of 3 nodes did not answer: n3');
-    expect((await kvctl('explain', 'explained')).code).toBe(5);
-    expect((await kvctl('put', 'still', 'here')).code).toBe(0);
-    expect((await kvctl('put', 'not', 'all', '--consistency', 'ALL', '--timeout', '1s')).code).toBe(
-      5,
-    );
+    expect((await onCluster('explain', 'explained')).code).toBe(5);
+    expect((await onCluster('put', 'still', 'here')).code).toBe(0);
+    expect(
+      (await onCluster('put', 'not', 'all', '--consistency', 'ALL', '--timeout', '1s')).code,
+    ).toBe(5);
     victim.launch();
     await cluster.ready();
-    expect((await kvctl('cluster', 'status')).code).toBe(0);
+    expect((await onCluster('cluster', 'status')).code).toBe(0);
   });
 
   test('is measured, and compared with a bare echo server', async () => {
     const little = ['--records', '50', '--operations', '200', '--in-flight', '16'];
-    const { code, stdout } = await kvctl(
+    const { code, stdout } = await onCluster(
       'bench',
       '--workload',
       'F',
@@ -644,16 +627,13 @@ describe('the cluster', () => {
 
 describe.skipIf(process.platform === 'win32')('completion', () => {
   test('in bash never runs a part of the typed command', async () => {
-    const { stdout: script } = await kvctl('completion', 'bash');
+    const { stdout: script } = await onCluster('completion', 'bash');
     const asked = `
-      kvctl() { "${process.execPath}" "${KVCTL}" "$@"; }
       ${script}
       COMP_WORDS=(kvctl get '$(touch ran)' --consistency = LO); COMP_CWORD=5
       _kvctl
       printf '%s ' "\${COMPREPLY[@]}"`;
-    const child = spawn('bash', ['-c', asked], { cwd: folder, stdio: ['pipe', 'pipe', 'pipe'] });
-    child.stdin.end();
-    expect(await ended(child)).toMatchObject({
+    expect(await inBash(asked)).toMatchObject({
       code: 0,
       stdout: 'LOCAL_ONE LOCAL_QUORUM ',
       stderr: '',

@@ -1,20 +1,17 @@
-import { execFile, spawn, type ChildProcessByStdio } from 'node:child_process';
-import { once } from 'node:events';
+import { execFile } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Readable } from 'node:stream';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, type Kv, type KvError } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { eventually } from '../../support/eventually.js';
-import { built } from '../../support/paths.js';
+import { kvctl, startKvctl } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 // Uses LINEARIZABLE commands on three real nodes, from several processes at once.
 
-const KVCTL = built('cli/kvctl.js');
 const NO_FAULTS = { dropTo: [], dropFrom: [], delayMs: 0, skewMs: 0 };
 const run = promisify(execFile);
 
@@ -33,34 +30,9 @@ afterAll(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-type Kvctl = ChildProcessByStdio<null, Readable, Readable>;
-
-interface Ended {
-  readonly code: number | null;
-  readonly stdout: string;
-  readonly stderr: string;
-}
-
-function launch(...args: string[]): Kvctl {
-  return spawn(process.execPath, [KVCTL, ...args], {
-    cwd: folder,
-    env: { ...process.env, KVCTL_ENDPOINTS: cluster.endpoints.join(',') },
-    stdio: ['ignore', 'pipe', 'pipe'],
-  });
-}
-
-async function ended(child: Kvctl): Promise<Ended> {
-  let stdout = '';
-  let stderr = '';
-  child.stdout.setEncoding('utf8').on('data', (part: string) => (stdout += part));
-  child.stderr.setEncoding('utf8').on('data', (part: string) => (stderr += part));
-  const [code] = (await once(child, 'close')) as [number | null];
-  return { code, stdout, stderr };
-}
-
-function kvctl(...args: string[]): Promise<Ended> {
-  return ended(launch(...args));
-}
+const options = () => ({ cwd: folder, endpoints: cluster.endpoints });
+const onCluster = (...args: string[]) => kvctl(args, options());
+const startOnCluster = (...args: string[]) => startKvctl(args, options());
 
 async function setFaults(faults: Partial<typeof NO_FAULTS>): Promise<void> {
   for (const endpoint of cluster.endpoints) {
@@ -72,33 +44,37 @@ async function setFaults(faults: Partial<typeof NO_FAULTS>): Promise<void> {
 
 describe('compare-and-set', () => {
   test('is a put with a condition, and exits with 4 if the condition fails', async () => {
-    const put = await kvctl('put', 'doc', 'one', '--if-absent', '-o', 'json');
+    const put = await onCluster('put', 'doc', 'one', '--if-absent', '-o', 'json');
     const { version, requestId } = JSON.parse(put.stdout) as Record<string, string>;
     expect(put).toMatchObject({ code: 0, stderr: '' });
-    const again = await kvctl('put', 'doc', 'two', '--if-absent', '-o', 'json');
+    const again = await onCluster('put', 'doc', 'two', '--if-absent', '-o', 'json');
     expect(again.code).toBe(4);
     expect(JSON.parse(again.stdout)).toMatchObject({
       swapped: false,
       found: { value: 'one', version },
     });
-    expect(await kvctl('put', 'doc', 'two', '--if-version', version ?? '')).toMatchObject({
+    expect(await onCluster('put', 'doc', 'two', '--if-version', version ?? '')).toMatchObject({
       code: 0,
     });
-    expect(await kvctl('cas', 'doc', 'one', 'three')).toMatchObject({
+    expect(await onCluster('cas', 'doc', 'one', 'three')).toMatchObject({
       code: 4,
       stdout: '',
       stderr: expect.stringContaining('doc holds two, version '),
     });
-    expect(await kvctl('cas', 'doc', 'two', '--delete')).toMatchObject({ code: 0 });
-    expect(await kvctl('get', 'doc', '--consistency', 'linearizable')).toMatchObject({ code: 3 });
-    expect(await kvctl('outcome', requestId ?? '')).toMatchObject({
+    expect(await onCluster('cas', 'doc', 'two', '--delete')).toMatchObject({ code: 0 });
+    expect(await onCluster('get', 'doc', '--consistency', 'linearizable')).toMatchObject({
+      code: 3,
+    });
+    expect(await onCluster('outcome', requestId ?? '')).toMatchObject({
       code: 0,
       stdout: expect.stringContaining(`applied\nversion  ${version}`),
     });
-    expect(await kvctl('put', 'doc', 'x', '--if-absent', '--if-value', 'y')).toMatchObject({
+    expect(await onCluster('put', 'doc', 'x', '--if-absent', '--if-value', 'y')).toMatchObject({
       code: 2,
     });
-    expect(await kvctl('cas', 'doc', 'x', 'y', '--consistency', 'ONE')).toMatchObject({ code: 2 });
+    expect(await onCluster('cas', 'doc', 'x', 'y', '--consistency', 'ONE')).toMatchObject({
+      code: 2,
+    });
   });
 
   test('of several processes loses no increment while a node is killed', async () => {
@@ -138,7 +114,7 @@ describe('compare-and-set', () => {
     for (const [at, error] of ends.entries()) {
       const { outcome, requestId } = error as KvError;
       expect(outcome).toBe('unknown');
-      const { code, stdout } = await kvctl('outcome', requestId ?? '', '-o', 'json');
+      const { code, stdout } = await onCluster('outcome', requestId ?? '', '-o', 'json');
       const { result } = JSON.parse(stdout) as { result: string };
       const entry = await kv.get(`late/${at}`, { consistency: 'LINEARIZABLE' });
       expect({ result, code, entry }).toEqual(
@@ -154,7 +130,7 @@ describe('kvctl lock', () => {
   test('runs one command at a time, each with a higher token', async () => {
     const script = 'mkdir held || echo overlap; echo $QUORATE_TOKEN; sleep 0.05; rmdir held';
     const all = await Promise.all(
-      [1, 2, 3, 4].map(() => kvctl('lock', 'one', '--', 'sh', '-c', script)),
+      [1, 2, 3, 4].map(() => onCluster('lock', 'one', '--', 'sh', '-c', script)),
     );
     for (const { code, stderr } of all) {
       expect({ code, stderr: stderr.replace(/^waiting for lock one.*\n/, '') }).toEqual({
@@ -169,16 +145,16 @@ describe('kvctl lock', () => {
 
   test('exits with the code of its command', async () => {
     const codes = ['exit 7', 'kill -9 $$'].map((line) =>
-      kvctl('lock', 'x', '--', 'sh', '-c', line),
+      onCluster('lock', 'x', '--', 'sh', '-c', line),
     );
     expect((await Promise.all(codes)).map(({ code }) => code)).toEqual([7, 137]);
-    expect(await kvctl('lock', 'x', '--', './no-such-command')).toMatchObject({ code: 127 });
-    expect(await kvctl('lock', 'x')).toMatchObject({ code: 2 });
+    expect(await onCluster('lock', 'x', '--', './no-such-command')).toMatchObject({ code: 127 });
+    expect(await onCluster('lock', 'x')).toMatchObject({ code: 2 });
   });
 
   test('passes signals on, releases the lock, and gives up waiting after --wait', async () => {
     const script = 'trap "echo told; exit 3" TERM; touch running; while :; do sleep 0.05; done';
-    const holder = launch(
+    const holder = startOnCluster(
       'lock',
       'y',
       '--as',
@@ -190,27 +166,27 @@ describe('kvctl lock', () => {
       '-c',
       script,
     );
-    const holding = ended(holder);
     await eventually('the command runs', () => existsSync(join(folder, 'running')));
-    expect(await kvctl('lock', 'y', '--wait', '300ms', '--', 'true')).toMatchObject({ code: 6 });
+    expect(await onCluster('lock', 'y', '--wait', '300ms', '--', 'true')).toMatchObject({
+      code: 6,
+    });
     for (const none of ['0', '0s']) {
       const refused = { code: 6, stderr: expect.stringContaining('lock y is held by others') };
-      expect(await kvctl('lock', 'y', '--wait', none, '--', 'true')).toMatchObject(refused);
+      expect(await onCluster('lock', 'y', '--wait', none, '--', 'true')).toMatchObject(refused);
     }
-    const waiter = launch('lock', 'y', '--', 'echo', 'mine');
-    const waiting = ended(waiter);
-    let told = '';
-    waiter.stderr.setEncoding('utf8').on('data', (part: string) => (told += part));
-    await eventually('the waiting is told', () => told.includes('\n'));
-    expect(told).toMatch(/^waiting for lock y: held by the first since .*, free 1 min after/);
-    holder.kill('SIGTERM');
-    expect(await holding).toMatchObject({ code: 3, stdout: 'told\n' });
-    expect(await waiting).toMatchObject({ code: 0, stdout: 'mine\n' });
+    const waiter = startOnCluster('lock', 'y', '--', 'echo', 'mine');
+    await eventually('the waiting is told', () => waiter.output.stderr.includes('\n'));
+    expect(waiter.output.stderr).toMatch(
+      /^waiting for lock y: held by the first since .*, free 1 min after/,
+    );
+    holder.child.kill('SIGTERM');
+    expect(await holder.ended).toMatchObject({ code: 3, stdout: 'told\n' });
+    expect(await waiter.ended).toMatchObject({ code: 0, stdout: 'mine\n' });
   });
 
   test('ends its command if the lock is lost, and exits with 9', async () => {
     const script = 'trap "echo told; exit 0" TERM; touch locked; while :; do sleep 0.05; done';
-    const holding = kvctl('lock', 'z', '--ttl', '1s', '--', 'sh', '-c', script);
+    const holding = onCluster('lock', 'z', '--ttl', '1s', '--', 'sh', '-c', script);
     await eventually('the command runs', () => existsSync(join(folder, 'locked')));
     for (const id of ['n1', 'n2']) cluster.node(id).signal('SIGSTOP');
     const lost = await holding.finally(() => {
@@ -227,31 +203,27 @@ describe('kvctl lock', () => {
 
 describe('kvctl elect', () => {
   test('elects a new leader after the old one is killed, and at once if it resigns', async () => {
-    const observer = launch('elect', 'chief', '--observe', '-o', 'raw');
-    let seen = '';
-    observer.stdout.setEncoding('utf8').on('data', (part: string) => (seen += part));
-    const observed = ended(observer);
-    const stand = (as: string): Kvctl => launch('elect', 'chief', '--as', as, '--ttl', '5s');
+    const observer = startOnCluster('elect', 'chief', '--observe', '-o', 'raw');
+    const seen = () => observer.output.stdout;
+    const stand = (as: string) => startOnCluster('elect', 'chief', '--as', as, '--ttl', '5s');
     const a = stand('a');
-    await eventually('a leads', () => seen.includes('leader\ta'));
+    await eventually('a leads', () => seen().includes('leader\ta'));
     const [b, c] = [stand('b'), stand('c')];
-    a.kill('SIGKILL');
-    await eventually('another leads', () => /leader\t[bc]/.test(seen));
-    const [first, second] = seen.includes('leader\tb') ? [b, c] : [c, b];
+    a.child.kill('SIGKILL');
+    await eventually('another leads', () => /leader\t[bc]/.test(seen()));
+    const [first, second] = seen().includes('leader\tb') ? [b, c] : [c, b];
     const next = first === b ? 'c' : 'b';
-    const resigned = ended(first);
     // The observer may learn of the election before the winner does.
-    await once(first.stdout, 'data');
-    first.kill('SIGTERM');
-    expect(await resigned).toMatchObject({ code: 0 });
-    await eventually('the last one leads', () => seen.includes(`leader\t${next}`));
-    const last = ended(second);
-    await once(second.stdout, 'data');
-    second.kill('SIGINT');
-    expect((await last).code).toBe(0);
-    observer.kill('SIGTERM');
-    expect(await observed).toMatchObject({ code: 0, stderr: '' });
-    const tokens = [...seen.matchAll(/token\t(\S+)/g)].map(([, token = '']) => token);
+    await eventually('the winner knows it', () => first.output.stdout !== '');
+    first.child.kill('SIGTERM');
+    expect(await first.ended).toMatchObject({ code: 0 });
+    await eventually('the last one leads', () => seen().includes(`leader\t${next}`));
+    await eventually('the winner knows it', () => second.output.stdout !== '');
+    second.child.kill('SIGINT');
+    expect((await second.ended).code).toBe(0);
+    observer.child.kill('SIGTERM');
+    expect(await observer.ended).toMatchObject({ code: 0, stderr: '' });
+    const tokens = [...seen().matchAll(/token\t(\S+)/g)].map(([, token = '']) => token);
     expect(tokens).toHaveLength(3);
     for (const [at, token] of tokens.entries()) expect(token > (tokens[at - 1] ?? '')).toBe(true);
   });

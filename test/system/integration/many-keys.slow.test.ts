@@ -3,9 +3,9 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { identityOf, writeResumePoint } from '../../../cli/import/resume-point.js';
 import { connect, type Kv } from '../../../src/index.js';
-import { startKvctl } from '../../features/backup/kvctl.js';
 import { contentsOf } from '../../features/backup/quiet-cluster.js';
 import { eventually } from '../../support/eventually.js';
+import { startKvctl } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
@@ -31,10 +31,10 @@ beforeEach(async () => {
 /** Starts the words after `kvctl` through a shell, in the folder of the test. */
 function start(words: string, { endpoints } = cluster) {
   const args = ['--endpoints', endpoints.join(), '--timeout', '20s'];
-  return startKvctl(args, `cd '${cluster.folder}' && exec "$@" ${words}`);
+  return startKvctl(args, { cwd: cluster.folder, script: `exec "$@" ${words}` });
 }
 
-function kvctl(words: string, to = cluster) {
+function inShell(words: string, to = cluster) {
   return start(words, to).ended;
 }
 
@@ -60,7 +60,7 @@ describe('--dry-run lists the changes and makes none, and the command then count
     save('entries', a, { key: 'k/b', value: 'late', expiresAt: '2020-01-01T00:00Z' }, c);
     save('operations', { op: 'put', ...a }, { op: 'del', key: 'k/b' }, { op: 'put', ...c });
     await kv.putMany(Object.entries(AFTER));
-    await kvctl('backup after');
+    await inShell('backup after');
   });
 
   test.each([
@@ -89,10 +89,10 @@ describe('--dry-run lists the changes and makes none, and the command then count
     ['del k/a k/b', BOTH, /2 keys deleted/, {}],
   ])('kvctl %s', async (words, changes, counts, contents) => {
     await kv.putMany(Object.entries(BEFORE));
-    expect(await kvctl(`${words} --dry-run -o raw`)).toMatchObject({ code: 0, out: changes });
+    expect(await inShell(`${words} --dry-run -o raw`)).toMatchObject({ code: 0, stdout: changes });
     expect(await contentsOf(kv)).toEqual(BEFORE);
-    const { code, out, err } = await kvctl(words);
-    expect([code, out + err]).toEqual([0, expect.stringMatching(counts)]);
+    const { code, stdout, stderr } = await inShell(words);
+    expect([code, stdout + stderr]).toEqual([0, expect.stringMatching(counts)]);
     expect(await contentsOf(kv)).toEqual(contents);
   });
 });
@@ -112,53 +112,53 @@ test('the dry run of an interrupted import lists what is left, and keeps its fil
   });
   writeFileSync(rejects, 'earlier\n');
   const words = 'import half --rejects rejects';
-  expect(await kvctl(`${words} --dry-run -o raw`)).toMatchObject({
+  expect(await inShell(`${words} --dry-run -o raw`)).toMatchObject({
     code: 1,
-    out: 'create\tleft\n',
+    stdout: 'create\tleft\n',
   });
   expect(readFileSync(rejects, 'utf8')).toBe('earlier\n');
-  await kvctl(words);
+  await inShell(words);
   expect(await contentsOf(kv)).toEqual({ left: '2' });
 });
 
 test('the dry run of a transaction that is too large fails as the transaction does', async () => {
   save('large', ...['a', 'b'].map((key) => ({ op: 'put', key, value: 'x'.repeat(600_000) })));
-  const real = await kvctl('transact large');
-  expect([real.code, await kvctl('transact large --dry-run')]).toEqual([2, real]);
+  const real = await inShell('transact large');
+  expect([real.code, await inShell('transact large --dry-run')]).toEqual([2, real]);
 });
 
 test('a batch that is interrupted while it waits for input says what it has done', async () => {
-  const { child, said, ended } = start('batch');
+  const { child, output, ended } = start('batch');
   child.stdin.write('{"op":"put","key":"a","value":"1"}\n');
-  await eventually('the put is answered', async () => said.out !== '');
+  await eventually('the put is answered', async () => output.stdout !== '');
   child.kill('SIGINT');
-  const { code, err } = await ended;
-  expect([code, err]).toEqual([130, expect.stringContaining('1 key written, 0 deleted')]);
+  const { code, stderr } = await ended;
+  expect([code, stderr]).toEqual([130, expect.stringContaining('1 key written, 0 deleted')]);
 });
 
 test('a restore of keys that were deleted before the backup deletes nothing, and says where they are', async () => {
   await kv.putMany(Object.entries({ 'order/1': 'a', other: 'b' }));
-  await kvctl('backup orders');
+  await inShell('backup orders');
   await kv.delete('order/1');
-  await kvctl('backup orders');
+  await inShell('backup orders');
   await kv.put('order/2', 'since');
-  const { code, err } = await kvctl('restore orders --prefix order/ --replace');
+  const { code, stderr } = await inShell('restore orders --prefix order/ --replace');
   expect([code, await kv.get('order/2')]).toEqual([2, 'since']);
-  await kvctl(`restore orders --prefix order/ --missing ${/--at \S+/.exec(err)?.[0]}`);
+  await inShell(`restore orders --prefix order/ --missing ${/--at \S+/.exec(stderr)?.[0]}`);
   expect(await kv.getMany(['order/1', 'order/2'])).toEqual(['a', 'since']);
 });
 
 test('a restore into a new cluster that programs have used says so, and what each choice costs', async () => {
   await kv.put('counter', '1000');
-  await kvctl('backup counters');
+  await inShell('backup counters');
   await using anew = await ProcessCluster.start(1);
   await using program = await connect({ endpoints: anew.endpoints, timeoutMs: 20_000 });
   await program.putMany(Object.entries({ counter: '1', 'order/1': 'new' }));
-  const { code, err } = await kvctl('restore counters', anew);
+  const { code, stderr } = await inShell('restore counters', anew);
   expect(code).toBe(4);
-  expect(err).toMatch(/re-created, applications have written.*Stop the applications/s);
-  expect(err).toContain('sets back 1 key ("counter"), and deletes 1 key ("order/1")');
-  expect(err).toMatch(/--missing .*does not restore 1 key \("counter"\)/);
+  expect(stderr).toMatch(/re-created, applications have written.*Stop the applications/s);
+  expect(stderr).toContain('sets back 1 key ("counter"), and deletes 1 key ("order/1")');
+  expect(stderr).toMatch(/--missing .*does not restore 1 key \("counter"\)/);
 });
 
 describe('the line of import.md', () => {
@@ -167,8 +167,8 @@ describe('the line of import.md', () => {
   async function importAsShown(file: string, ...records: unknown[]) {
     save(file, ...records);
     const line = page.split('\n').find((one) => one.startsWith(`kvctl import ${file} `));
-    const { code, out, err } = await kvctl(`${line?.slice('kvctl '.length)} -o json`);
-    return { code, err, ...(JSON.parse(out) as object) };
+    const { code, stdout, stderr } = await inShell(`${line?.slice('kvctl '.length)} -o json`);
+    return { code, stderr, ...(JSON.parse(stdout) as object) };
   }
 
   test('imports a dump of Redis', async () => {
@@ -185,7 +185,7 @@ describe('the line of import.md', () => {
       code: 0,
       stored: 3,
       expired: 1,
-      err: expect.stringMatching(/^warning: the fields "db", "type", "size" .*\n$/) as unknown,
+      stderr: expect.stringMatching(/^warning: the fields "db", "type", "size" .*\n$/) as unknown,
     });
     expect(await contentsOf(kv)).toEqual({ stays: 'v', token: 'v', hash: '{"a":"1"}' });
     const lifetimes = await Promise.all(['stays', 'token', 'hash'].map(lifetimeMs));
@@ -205,7 +205,7 @@ describe('the line of import.md', () => {
       code: 0,
       stored: 3,
       expired: 1,
-      err: expect.stringMatching(/^warning: the field "metadata" .*\n$/) as unknown,
+      stderr: expect.stringMatching(/^warning: the field "metadata" .*\n$/) as unknown,
     });
     expect(await contentsOf(kv)).toEqual({ encoded: 'ü', at: 'v', after: 'v' });
     expect((await kv.getEntry('at'))?.expiresAtMs).toBe(expiration * 1_000);
@@ -214,13 +214,13 @@ describe('the line of import.md', () => {
 
   test('imports the exports of etcd and Consul, and none gets a warning, as our own does not', async () => {
     const kvs = [{ key: base64('etcd'), version: 1, value: base64('v') }];
-    const quiet = { code: 0, stored: 1, err: '' };
+    const quiet = { code: 0, stored: 1, stderr: '' };
     const etcd = { header: { revision: 2 }, kvs, count: 1 };
     expect(await importAsShown('etcd.json', etcd)).toMatchObject(quiet);
     const consul = [{ key: 'consul', flags: 0, value: base64('v') }];
     expect(await importAsShown('consul.json', consul)).toMatchObject(quiet);
     expect(await contentsOf(kv)).toEqual({ etcd: 'v', consul: 'v' });
-    await kvctl('export own.csv');
-    expect(await kvctl('import own.csv')).toMatchObject({ code: 0, err: '' });
+    await inShell('export own.csv');
+    expect(await inShell('import own.csv')).toMatchObject({ code: 0, stderr: '' });
   });
 });

@@ -1,5 +1,3 @@
-import { spawn } from 'node:child_process';
-import { once } from 'node:events';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { encodeRecord } from '../../../src/core/records/record.js';
@@ -9,12 +7,11 @@ import { recordKey } from '../../../src/replica/store/layout.js';
 import { NO_FAULT_SETTINGS, type NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { eventually } from '../../support/eventually.js';
-import { built } from '../../support/paths.js';
+import { kvctl, type KvctlResult } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
 // Checks that three real nodes find, report and repair differences.
 
-const KVCTL = built('cli/kvctl.js');
 const KEYS = Array.from({ length: 300 }, (_, at) => `key/${at}`);
 
 /** A cluster, and kvctl with its endpoints. */
@@ -29,17 +26,8 @@ class Bench implements AsyncDisposable {
     return new Bench(cluster, await connect({ endpoints: cluster.endpoints }));
   }
 
-  async kvctl(...args: string[]): Promise<{ code: number | null; stdout: string; stderr: string }> {
-    const child = spawn(process.execPath, [KVCTL, ...args], {
-      env: { ...process.env, KVCTL_ENDPOINTS: this.cluster.endpoints.join(',') },
-      stdio: ['ignore', 'pipe', 'pipe'],
-    });
-    let stdout = '';
-    let stderr = '';
-    child.stdout.setEncoding('utf8').on('data', (part: string) => (stdout += part));
-    child.stderr.setEncoding('utf8').on('data', (part: string) => (stderr += part));
-    const [code] = (await once(child, 'close')) as [number | null];
-    return { code, stdout, stderr };
+  run(...args: string[]): Promise<KvctlResult> {
+    return kvctl(args, { endpoints: this.cluster.endpoints });
   }
 
   async status(id: string): Promise<NodeStatusReport> {
@@ -85,7 +73,7 @@ describe('a difference between replicas', () => {
   });
 
   test('is found by verify, which shows the key and all its copies', async () => {
-    expect(await bench.kvctl('verify')).toMatchObject({
+    expect(await bench.run('verify')).toMatchObject({
       code: 0,
       stdout: expect.stringMatching(/^All replicas of all keys are equal\./),
     });
@@ -107,7 +95,7 @@ describe('a difference between replicas', () => {
     await bench.cluster.ready();
     await eventually('n3 has its trees', async () => (await bench.status('n3')).repair.treesReady);
 
-    const verify = await bench.kvctl('verify', '-o', 'json');
+    const verify = await bench.run('verify', '-o', 'json');
     expect(verify.code).toBe(8);
     const { differences, ...found } = JSON.parse(verify.stdout) as {
       differences: { key: string; replicas: { node: string; result: string }[] }[];
@@ -125,7 +113,7 @@ describe('a difference between replicas', () => {
     expect(holdsOf('key/8')).toMatchObject({
       n3: { result: 'found', writtenAt: '2023-11-14T22:13:20.000Z' },
     });
-    expect(await bench.kvctl('verify')).toMatchObject({
+    expect(await bench.run('verify')).toMatchObject({
       code: 8,
       stdout: expect.stringMatching(/n3 +older value +2023-11-14T22:13:20.000Z/),
       stderr: expect.stringContaining('replicas differ on 2 keys [DIFFERS]'),
@@ -133,7 +121,7 @@ describe('a difference between replicas', () => {
   });
 
   test('is repaired by repair, which reports what it did', async () => {
-    const repair = await bench.kvctl('repair', '--node', 'n1', '-o', 'json');
+    const repair = await bench.run('repair', '--node', 'n1', '-o', 'json');
     expect(repair.code).toBe(0);
     const rows = JSON.parse(repair.stdout) as { peer: string }[];
     expect(rows.find(({ peer }) => peer === 'n3')).toMatchObject({
@@ -143,19 +131,19 @@ describe('a difference between replicas', () => {
       pulled: 0,
       pushed: 2,
     });
-    expect(await bench.kvctl('verify')).toMatchObject({ code: 0 });
-    expect(await bench.kvctl('repair')).toMatchObject({
+    expect(await bench.run('verify')).toMatchObject({ code: 0 });
+    expect(await bench.run('repair')).toMatchObject({
       code: 0,
       stderr: expect.stringContaining('Nothing differed, so there was nothing to repair.'),
     });
-    expect(await bench.kvctl('explain', 'key/7')).toMatchObject({
+    expect(await bench.run('explain', 'key/7')).toMatchObject({
       code: 0,
       stdout: expect.stringMatching(/All replicas hold the same record[^]*n1 +nobody .*n3 equal/),
     });
   });
 
   test('is not searched for on an unknown node, which is refused', async () => {
-    expect(await bench.kvctl('repair', '--node', 'n9')).toMatchObject({
+    expect(await bench.run('repair', '--node', 'n9')).toMatchObject({
       code: 2,
       stderr: expect.stringContaining('The cluster has n1, n2, n3.'),
     });
@@ -163,10 +151,10 @@ describe('a difference between replicas', () => {
 
   test('cannot be found on a node that is down, and verify and repair say so', async () => {
     await bench.cluster.node('n3').stop('SIGKILL');
-    const verify = await bench.kvctl('verify');
+    const verify = await bench.run('verify');
     expect(verify.code).toBe(5);
     expect(verify.stdout).toMatch(/in 256 of 256 partitions not all[^]*n3 was not compared/);
-    const repair = await bench.kvctl('repair');
+    const repair = await bench.run('repair');
     expect(repair.code).toBe(5);
     expect(repair.stdout).toMatch(/n3 +- +unreachable/);
     expect(repair.stderr).toMatch(/could not be compared: .*n3/);
@@ -194,8 +182,8 @@ describe('a difference between replicas', () => {
       ),
     );
     client.close();
-    expect(await bench.kvctl('repair', '--accept-loss')).toMatchObject({ code: 2 });
-    expect(await bench.kvctl('repair', '--accept-loss', '--node', 'n1', '-o', 'jsonl')).toEqual({
+    expect(await bench.run('repair', '--accept-loss')).toMatchObject({ code: 2 });
+    expect(await bench.run('repair', '--accept-loss', '--node', 'n1', '-o', 'jsonl')).toEqual({
       code: 0,
       stdout: '{"key":"key/9","copied":true}\n',
       stderr: 'n1 has given up 1 damaged record.\n',
@@ -221,9 +209,7 @@ describe('a network partition', () => {
     await bench.kv.putMany(KEYS.slice(0, 100).map((key) => [key, 'second'] as const));
     await bench.kv.delete('key/200');
     await eventually('n1 and n2 take n3 for dead', async () => {
-      const columns = JSON.parse(
-        (await bench.kvctl('cluster', 'members', '-o', 'json')).stdout,
-      ) as {
+      const columns = JSON.parse((await bench.run('cluster', 'members', '-o', 'json')).stdout) as {
         id: string;
         believed: { by: string; status: string }[];
       }[];
@@ -232,7 +218,7 @@ describe('a network partition', () => {
     });
     await bench.cut(false);
     await eventually('all replicas are equal', async () => {
-      const { code } = await bench.kvctl('verify');
+      const { code } = await bench.run('verify');
       return code === 0;
     });
     for (const id of ['n1', 'n2', 'n3']) {
@@ -243,7 +229,7 @@ describe('a network partition', () => {
         return hints.owed.length === 0;
       });
     }
-    expect(await bench.kvctl('cluster', 'status')).toMatchObject({
+    expect(await bench.run('cluster', 'status')).toMatchObject({
       code: 0,
       stdout: expect.stringMatching(/NODE +HINTS OWED[^]*n3 +none/),
     });
@@ -264,14 +250,14 @@ test('a damaged record of the only replica is found by verify --deep, and then b
   node.launch();
   await bench.cluster.ready();
 
-  expect((await bench.kvctl('verify')).stderr).toContain('--deep checks the disk');
-  const deep = await bench.kvctl('verify', '--deep', '-o', 'json');
+  expect((await bench.run('verify')).stderr).toContain('--deep checks the disk');
+  const deep = await bench.run('verify', '--deep', '-o', 'json');
   expect(JSON.parse(deep.stdout)).toMatchObject({
     equal: false,
     damaged: [{ node: 'n1', records: 1 }],
     disks: [{ node: 'n1', records: 1, misread: 0 }],
   });
-  const plain = await bench.kvctl('verify');
+  const plain = await bench.run('verify');
   expect([deep.code, plain.code]).toEqual([8, 8]);
   expect(plain.stdout).toMatch(/^Compared in .*\nn1 has 1 damaged record\.\n$/);
 });

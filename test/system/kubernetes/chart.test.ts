@@ -1,16 +1,15 @@
 // Renders the chart with Helm. These tests need no API server.
 
-import { execFile, execFileSync, spawnSync } from 'node:child_process';
+import { execFileSync, spawnSync } from 'node:child_process';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { promisify } from 'node:util';
 import { expect, onTestFinished, test } from 'vitest';
 import { parse, parseAllDocuments } from 'yaml';
 import { loadConfig } from '../../../cli/serve/config.js';
 import { runNode, type RunningNode } from '../../../src/node/run-node.js';
 import { eventually } from '../../support/eventually.js';
 import { TestCa } from '../../support/identities.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { kvctlOk } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
@@ -304,16 +303,15 @@ test('nodes with the cert-manager settings form a cluster, and a fourth can join
       await runNode(loadConfig({ flags, environment, file: undefined, isTerminal: false })),
     );
   }
-  const kvctl = (...args: string[]) =>
-    promisify(execFile)(process.execPath, [KVCTL, ...args], { env: environmentOf('quorate-0') });
+  const inPod = (...args: string[]) => kvctlOk(args, { env: environmentOf('quorate-0') });
   await eventually('the cluster serves', () =>
-    kvctl('cluster', 'status').then(
+    inPod('cluster', 'status').then(
       () => true,
       () => false,
     ),
   );
-  await kvctl('cluster', 'add', `quorate-3=${addresses[3]}/a`);
-  const { stdout } = await kvctl('cluster', 'status', '-o', 'json');
+  await inPod('cluster', 'add', `quorate-3=${addresses[3]}/a`);
+  const stdout = await inPod('cluster', 'status', '-o', 'json');
   expect(JSON.parse(stdout)).toMatchObject(
     ['a', 'b', 'c', 'a'].map((zone) => ({ zone, state: 'serving' })),
   );

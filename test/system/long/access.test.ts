@@ -1,11 +1,8 @@
-import { spawn } from 'node:child_process';
-import { once } from 'node:events';
 import { appendFileSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { text } from 'node:stream/consumers';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { kvctl } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -19,29 +16,24 @@ let metricsPorts: number[];
 /** All that kvctl has printed, except for the data that its user asked for. */
 let printed = '';
 
-async function kvctl(name: string | undefined, line: string) {
+async function kvctlAs(name: string | undefined, line: string) {
   const identity = name === undefined ? [] : ['--identity', fileOf(name), '--timeout', '20s'];
-  const child = spawn(process.execPath, [KVCTL, ...line.split(' '), ...identity], {
-    cwd: folder,
-    stdio: ['ignore', 'pipe', 'pipe'],
-  });
-  const [stdout, stderr] = await Promise.all([
-    text(child.stdout),
-    text(child.stderr),
-    once(child, 'exit'),
-  ]);
+  const { code, stdout, stderr } = await kvctl([...line.split(' '), ...identity], { cwd: folder });
   printed += /^(?:get|put) /.test(line) ? stderr : stdout + stderr;
-  return { code: child.exitCode, stdout, stderr };
+  return { code, stdout, stderr };
 }
 
 async function succeeds(name: string | undefined, line: string): Promise<string> {
-  const { code, stdout, stderr } = await kvctl(name, line);
+  const { code, stdout, stderr } = await kvctlAs(name, line);
   expect(code, `${line}\n${stderr}`).toBe(0);
   return stdout;
 }
 
 async function fails(name: string, line: string, code: number, message: string): Promise<void> {
-  expect(await kvctl(name, line)).toMatchObject({ code, stderr: expect.stringContaining(message) });
+  expect(await kvctlAs(name, line)).toMatchObject({
+    code,
+    stderr: expect.stringContaining(message),
+  });
 }
 
 beforeAll(async () => {
@@ -67,7 +59,7 @@ beforeAll(async () => {
   for (const node of nodes) node.launch();
   await eventually(
     'all nodes serve',
-    async () => (await kvctl('admin', 'put up 1 --consistency ALL')).code === 0,
+    async () => (await kvctlAs('admin', 'put up 1 --consistency ALL')).code === 0,
     120_000,
   );
 });
@@ -120,7 +112,7 @@ test('a revocation outlasts the loading of an older file, unless it is lifted on
 });
 
 test('revoking a file name by mistake brings a warning', async () => {
-  expect(await kvctl('admin', 'revoke shop.pem')).toMatchObject({
+  expect(await kvctlAs('admin', 'revoke shop.pem')).toMatchObject({
     code: 0,
     stderr: expect.stringContaining('no node reports a connection of "shop.pem"'),
   });
@@ -148,8 +140,8 @@ test('all kinds of events are logged at any level, and no output shows a secret'
     'n1 has seen its broken file',
     () => nodes[0]?.log.includes('"audit":"identity"') === true,
   );
-  expect((await kvctl('n1', 'cluster status')).code).toBe(2);
-  await kvctl('shop', 'cluster status -o json');
+  expect((await kvctlAs('n1', 'cluster status')).code).toBe(2);
+  await kvctlAs('shop', 'cluster status -o json');
   for (const port of metricsPorts.slice(0, 2))
     printed += await (await fetch(`http://127.0.0.1:${port}/metrics`)).text();
   await Promise.all(nodes.map((node) => node.stop()));

@@ -6,8 +6,8 @@ import { expect, test } from 'vitest';
 import { connect } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
-import { resultOf, startKvctl } from '../../features/backup/kvctl.js';
 import { eventually } from '../../support/eventually.js';
+import { resultOf, startKvctl } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
 const KEYS = 20_000;
@@ -43,8 +43,8 @@ test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and ki
   };
 
   // A limit on the size of files fails a write halfway, as a full disk does.
-  const full = await startKvctl(backup, 'ulimit -f 400; exec "$@"').ended;
-  expect(`${full.code} ${full.err}`).toMatch(/^1 .*EFBIG/s);
+  const full = await startKvctl(backup, { script: 'ulimit -f 400; exec "$@"' }).ended;
+  expect(`${full.code} ${full.stderr}`).toMatch(/^1 .*EFBIG/s);
   // Otherwise a backup could end before it is interrupted.
   await Promise.all(cluster.endpoints.map((endpoint) => delay(endpoint, 100)));
   for (const [signal, code] of [
@@ -62,7 +62,7 @@ test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and ki
   cluster.node('n2').launch();
   await delay(cluster.node('n1').endpoint, 0);
   expect(await resultOf(last)).toMatchObject({ keys: KEYS });
-  expect((await last.ended).err).toMatch(/with a new snapshot.*resuming from/s);
+  expect((await last.ended).stderr).toMatch(/with a new snapshot.*resuming from/s);
   expect(readdirSync(folder)).toHaveLength(2);
   expect(await resultOf(startKvctl(['restore', ...to(cluster.endpoints)]))).toMatchObject({
     unchanged: KEYS,
@@ -74,12 +74,12 @@ test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and ki
   piped.child.stdout.pause();
   await cluster.node('n2').stop('SIGKILL');
   cluster.node('n2').launch();
-  await eventually('progress is shown', () => /backed up [\d,]+ keys/.test(piped.said.err));
+  await eventually('progress is shown', () => /backed up [\d,]+ keys/.test(piped.output.stderr));
   piped.child.stdout.resume();
-  const { out } = await piped.ended;
-  expect(out).toContain('{"abandoned":true}');
+  const { stdout } = await piped.ended;
+  expect(stdout).toContain('{"abandoned":true}');
   const check = startKvctl(['restore', '-', '--endpoints', cluster.endpoints.join(), '-o', 'json']);
-  check.child.stdin.end(out);
+  check.child.stdin.end(stdout);
   expect(await resultOf(check)).toMatchObject({ unchanged: KEYS });
   expect(await resultOf(startKvctl([...backup, '--full', '--keep', '1']))).toMatchObject({
     removed: [expect.stringMatching(/-full/)],

@@ -1,4 +1,3 @@
-import { execFile } from 'node:child_process';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
@@ -6,21 +5,16 @@ import { expect, onTestFinished, test } from 'vitest';
 import type * as sdk from '../../../src/index.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { kvctl, KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 
 const RELEASE = '4bc9043';
 
-/** The exit code, and all that kvctl printed. */
-function kvctl({ endpoint }: NodeProcess, line: string): Promise<string> {
-  return new Promise((resolve) => {
-    execFile(
-      process.execPath,
-      [KVCTL, ...line.split(' '), '--endpoints', endpoint],
-      (error, out, notes) => resolve(`${error?.code ?? 0}: ${notes}${out}`),
-    );
-  });
+/** Returns the exit code, then the notes of kvctl, then its result. */
+async function kvctlOn({ endpoint }: NodeProcess, line: string): Promise<string> {
+  const { code, stdout, stderr } = await kvctl(`${line} --endpoints ${endpoint}`);
+  return `${code}: ${stderr}${stdout}`;
 }
 
 async function startNew(id: string, { folder, endpoints }: ProcessCluster): Promise<NodeProcess> {
@@ -34,7 +28,7 @@ async function startNew(id: string, { folder, endpoints }: ProcessCluster): Prom
 }
 
 function untilSaid(node: NodeProcess, line: string, text: string): Promise<void> {
-  return eventually(`${line}: ${text}`, async () => (await kvctl(node, line)).includes(text));
+  return eventually(`${line}: ${text}`, async () => (await kvctlOn(node, line)).includes(text));
 }
 
 test('a cluster of release 0.1.0 moves to a new node, and a client of that release follows', async () => {
@@ -48,17 +42,17 @@ test('a cluster of release 0.1.0 moves to a new node, and a client of that relea
   onTestFinished(() => kv.close());
   for (const node of [n1, n2]) {
     await kv.put('key', 'value');
-    expect(await kvctl(n1, 'cluster remove n2')).toContain(`Upgrade ${node.id} first`);
+    expect(await kvctlOn(n1, 'cluster remove n2')).toContain(`Upgrade ${node.id} first`);
     await node.stop();
     node.program = KVCTL;
     node.launch();
     await cluster.ready();
   }
-  expect(await kvctl(n1, 'cluster remove n2')).toContain('kvctl cluster finalize');
+  expect(await kvctlOn(n1, 'cluster remove n2')).toContain('kvctl cluster finalize');
   await untilSaid(n1, 'cluster finalize', 'is final');
   await startNew('n3', cluster);
-  expect(await kvctl(n1, 'cluster remove n2')).toMatch(/^0: /);
-  expect(await kvctl(n1, 'cluster replace n1 --with n3')).toContain('Members: n3;');
+  expect(await kvctlOn(n1, 'cluster remove n2')).toMatch(/^0: /);
+  expect(await kvctlOn(n1, 'cluster replace n1 --with n3')).toContain('Members: n3;');
   expect(await kv.get('key')).toBe('value');
 });
 
@@ -66,20 +60,22 @@ test('an operator aborts a change, replaces a dead node, and rescues the last on
   await using cluster = await ProcessCluster.start(3);
   const [n1, n2, n3] = [cluster.node('n1'), cluster.node('n2'), cluster.node('n3')];
   const n4 = await startNew('n4', cluster);
-  await kvctl(n1, 'put key value --consistency ALL');
+  await kvctlOn(n1, 'put key value --consistency ALL');
   await untilSaid(n1, 'cluster abort', 'There is nothing to change');
 
-  expect(await kvctl(n1, 'cluster replace n2 --with n4 --dead')).toMatch(/^4: .*n2 is not down/);
+  expect(await kvctlOn(n1, 'cluster replace n2 --with n4 --dead')).toMatch(/^4: .*n2 is not down/);
   await n2.stop('SIGKILL');
-  const waiting = kvctl(n1, 'cluster replace n2 --with n4');
+  const waiting = kvctlOn(n1, 'cluster replace n2 --with n4');
   await untilSaid(n1, 'cluster changes', '--absent n2');
-  expect(await kvctl(n1, 'cluster zone n1 b')).toMatch(/^4: .*another change is in progress/);
-  expect(await kvctl(n1, 'doctor')).toContain('Members are changing: n4 joins');
-  expect(await kvctl(n1, `backup ${join(cluster.folder, 'backup')}`)).toMatch(/^0: /);
-  expect(await kvctl(n1, 'cluster abort')).toContain('given up. Members: n1, n2, n3;');
+  expect(await kvctlOn(n1, 'cluster zone n1 b')).toMatch(/^4: .*another change is in progress/);
+  expect(await kvctlOn(n1, 'doctor')).toContain('Members are changing: n4 joins');
+  expect(await kvctlOn(n1, `backup ${join(cluster.folder, 'backup')}`)).toMatch(/^0: /);
+  expect(await kvctlOn(n1, 'cluster abort')).toContain('given up. Members: n1, n2, n3;');
   expect(await waiting).toMatch(/^4: .*the change was aborted/s);
-  expect(await kvctl(n1, 'cluster replace n2 --with n4 --dead')).toContain('Members: n1, n3, n4;');
-  expect(await kvctl(n1, 'cluster replace n2 --with n4 --dead')).toMatch(
+  expect(await kvctlOn(n1, 'cluster replace n2 --with n4 --dead')).toContain(
+    'Members: n1, n3, n4;',
+  );
+  expect(await kvctlOn(n1, 'cluster replace n2 --with n4 --dead')).toMatch(
     /^0: .*nothing to change/s,
   );
 
@@ -89,10 +85,10 @@ test('an operator aborts a change, replaces a dead node, and rescues the last on
   await untilSaid(n1, 'get key --consistency ALL', '0: value');
 
   for (const node of [n1, n4]) await node.stop('SIGKILL');
-  expect(await kvctl(n3, 'cluster remove n1 --dead')).toMatch(/^5: .*no answer from n1, n4/);
-  expect(await kvctl(n3, 'cluster rescue --lost n1,n4')).toMatch(/^2: .*all partitions/s);
-  expect(await kvctl(n3, 'cluster rescue --lost n1,n4 --yes')).toContain('Members: n3;');
-  expect(await kvctl(n3, 'get key')).toBe('0: value');
+  expect(await kvctlOn(n3, 'cluster remove n1 --dead')).toMatch(/^5: .*no answer from n1, n4/);
+  expect(await kvctlOn(n3, 'cluster rescue --lost n1,n4')).toMatch(/^2: .*all partitions/s);
+  expect(await kvctlOn(n3, 'cluster rescue --lost n1,n4 --yes')).toContain('Members: n3;');
+  expect(await kvctlOn(n3, 'get key')).toBe('0: value');
 });
 
 test('nodes that a rescue has given up take no writes, also after they restart among themselves', async () => {
@@ -102,8 +98,8 @@ test('nodes that a rescue has given up take no writes, also after they restart a
   await untilSaid(n1, 'cluster abort', 'There is nothing to change');
   for (const node of lost) await node.stop('SIGKILL');
   const rescue = 'cluster rescue --lost n3,n4,n5';
-  expect(await kvctl(n1, rescue)).toMatch(/About \d+ % of all keys.*restore --missing/s);
-  expect(await kvctl(n1, `${rescue} --yes`)).toContain('Members: n1, n2;');
+  expect(await kvctlOn(n1, rescue)).toMatch(/About \d+ % of all keys.*restore --missing/s);
+  expect(await kvctlOn(n1, `${rescue} --yes`)).toContain('Members: n1, n2;');
   const untilOut = async (nodes: readonly NodeProcess[]): Promise<void> => {
     for (const node of cluster.nodes) node.log = '';
     for (const node of nodes) node.launch();
@@ -117,7 +113,7 @@ test('nodes that a rescue has given up take no writes, also after they restart a
   for (const nodes of [lost, lost.slice(1)]) {
     for (const node of cluster.nodes) await node.stop('SIGKILL');
     await untilOut(nodes);
-    expect(await kvctl(cluster.node('n4'), 'put k v --consistency ONE')).toMatch(/^5: /);
+    expect(await kvctlOn(cluster.node('n4'), 'put k v --consistency ONE')).toMatch(/^5: /);
   }
 });
 
@@ -133,18 +129,18 @@ test('kvctl warns of a change that does not do what it seems to', async () => {
   const n1 = cluster.node('n1');
   await startNew('n2', cluster);
   await untilSaid(n1, 'cluster zone n1 east', 'Members: n1;');
-  expect(await kvctl(n1, 'cluster add n2 --dry-run')).toContain('new zone "default" beside east');
-  const zoned = await kvctl(n1, 'cluster add n2/west --dry-run');
+  expect(await kvctlOn(n1, 'cluster add n2 --dry-run')).toContain('new zone "default" beside east');
+  const zoned = await kvctlOn(n1, 'cluster add n2/west --dry-run');
   expect(zoned).toMatch(/^0: Before -> after.*only 2 replicas.*This was a dry run/s);
   expect(zoned).not.toContain('default');
-  expect(await kvctl(n1, 'cluster add n1 --zone west')).toContain('stays in zone east');
-  expect(await kvctl(n1, 'cluster replication 5 --dry-run')).toContain('members, now 1');
+  expect(await kvctlOn(n1, 'cluster add n1 --zone west')).toContain('stays in zone east');
+  expect(await kvctlOn(n1, 'cluster replication 5 --dry-run')).toContain('members, now 1');
 });
 
 test('an emptied first member that shared no keys asks the others for the member list', async () => {
   await using cluster = await ProcessCluster.start(2, ['--replication', '1']);
   const n1 = cluster.node('n1');
-  await kvctl(n1, 'put key value');
+  await kvctlOn(n1, 'put key value');
   await untilSaid(n1, 'cluster replication 2', 'The change is over');
   await n1.stop('SIGKILL');
   rmSync(join(cluster.folder, 'n1'), { recursive: true });
@@ -158,7 +154,7 @@ test('the others refuse a lone first member that was emptied, and rebuild it onc
   await using cluster = await ProcessCluster.start(1);
   const n1 = cluster.node('n1');
   const [n2] = await Promise.all([startNew('n2', cluster), startNew('n3', cluster)]);
-  await kvctl(n1, 'put key value');
+  await kvctlOn(n1, 'put key value');
   await untilSaid(n1, 'cluster replication 3', 'replication factor 3');
   await untilSaid(n1, 'cluster add n2 n3', 'Add --seeds');
   const empty = async (): Promise<void> => {
@@ -168,7 +164,7 @@ test('the others refuse a lone first member that was emptied, and rebuild it onc
   await empty();
   n1.launch();
   await untilSaid(n1, 'put key astray', '0: ');
-  expect(await kvctl(n2, 'get key')).toMatch(/^0: .*value$/s);
+  expect(await kvctlOn(n2, 'get key')).toMatch(/^0: .*value$/s);
   await empty();
   n1.launch(`exec "$@" --seeds ${n2.endpoint}`);
   await untilSaid(n1, 'get key --consistency ALL', '0: value');

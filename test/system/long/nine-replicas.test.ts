@@ -1,10 +1,9 @@
-import { spawnSync } from 'node:child_process';
 import { expect, test } from 'vitest';
 import type * as Sdk from '../../../src/index.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
 import { loadModule, RELEASED, RELEASES } from '../../released/releases.js';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { KVCTL, kvctlTranscript } from '../../support/kvctl.js';
 import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 
 async function install(node: NodeProcess, program: string): Promise<void> {
@@ -13,11 +12,8 @@ async function install(node: NodeProcess, program: string): Promise<void> {
   node.launch();
 }
 
-/** The exit code, and all that the command printed. */
-function setReplication({ endpoint }: NodeProcess, factor: number): string {
-  const args = [KVCTL, 'cluster', 'replication', String(factor), '--endpoints', endpoint];
-  const { status, stdout, stderr } = spawnSync(process.execPath, args, { encoding: 'utf8' });
-  return `${status}: ${stdout}${stderr}`;
+function setReplication({ endpoint }: NodeProcess, factor: number): Promise<string> {
+  return kvctlTranscript(`cluster replication ${factor} --endpoints ${endpoint}`);
 }
 
 function untilFinalized({ nodes }: ProcessCluster): Promise<void> {
@@ -33,12 +29,12 @@ test('a node can go back to 0.5.0 until the cluster has had more than five repli
   await untilFinalized(cluster);
   await install(n3, earlier);
   await cluster.ready();
-  expect(setReplication(n1, 6)).toContain('an earlier release still runs on n3');
-  expect(setReplication(n1, 5)).toMatch(/^0: /);
+  expect(await setReplication(n1, 6)).toContain('an earlier release still runs on n3');
+  expect(await setReplication(n1, 5)).toMatch(/^0: /);
 
   await install(n3, KVCTL);
   await cluster.ready();
-  expect(setReplication(n1, 6)).toMatch(/^0: /);
+  expect(await setReplication(n1, 6)).toMatch(/^0: /);
   await install(n3, earlier);
   expect(await n3.ended()).not.toBe(0);
   expect(n3.log).toContain('this release does not know (nine-replicas)');
@@ -58,7 +54,7 @@ test('the SDK of every release works with six and with nine replicas', async () 
     }
     for (const [at, kv] of clients.entries())
       await exercise(kv, `six/${at}/`, ['QUORUM', 'ALL', 'LINEARIZABLE']);
-    expect(setReplication(cluster.node('n1'), 9)).toMatch(/^0: /);
+    expect(await setReplication(cluster.node('n1'), 9)).toMatch(/^0: /);
     for (const [at, kv] of clients.entries())
       await exercise(kv, `nine/${at}/`, ['LOCAL_QUORUM', 'QUORUM', 'ALL', 'LINEARIZABLE']);
   } finally {

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { kvctlOk } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -25,7 +25,7 @@ const env = {
 };
 const run = (file: string, ...args: string[]) =>
   promisify(execFile)(file, args, { cwd: folder, env });
-const kvctl = (line: string) => run(process.execPath, KVCTL, ...line.split(' '));
+const inFolder = (line: string) => kvctlOk(line, { cwd: folder, env });
 
 beforeAll(async () => {
   mkdirSync(folder, { recursive: true });
@@ -50,8 +50,8 @@ async function startNodes(security: 'TLS' | 'no TLS') {
   const identityOf = (name: string) => (security === 'TLS' ? `${data}/ca/${name}.pem` : '');
   const flagOf = (name: string) => (security === 'TLS' ? ` --identity ${identityOf(name)}` : '');
   if (security === 'TLS') {
-    await kvctl(`cert init quorate --in ${data}/ca --members ${members}`);
-    await kvctl(`cert add shop --role writer --in ${data}/ca`);
+    await inFolder(`cert init quorate --in ${data}/ca --members ${members}`);
+    await inFolder(`cert add shop --role writer --in ${data}/ca`);
   }
   const nodes = endpoints.map((endpoint, at) => {
     const id = `n${at + 1}`;
@@ -63,7 +63,12 @@ async function startNodes(security: 'TLS' | 'no TLS') {
   const put = `put ready yes --consistency ALL --endpoints ${endpoints.join(',')}${flagOf('shop')}`;
   const launch = async () => {
     for (const node of nodes) node.launch();
-    await eventually('all nodes take writes', () => kvctl(put).then(Boolean, () => false));
+    await eventually('all nodes take writes', () =>
+      inFolder(put).then(
+        () => true,
+        () => false,
+      ),
+    );
   };
   await launch();
   return { nodes, launch, endpoints, identity: identityOf('shop') };

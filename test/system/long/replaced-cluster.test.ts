@@ -1,11 +1,11 @@
-import { execFileSync, spawn, type ChildProcess } from 'node:child_process';
+import type { ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterEach, beforeEach, expect, test, vi, type MockInstance } from 'vitest';
 import { connect, type ConnectOptions } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { kvctlOk, startKvctl } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
@@ -26,7 +26,7 @@ afterEach(async () => {
 });
 
 function start(...args: string[]): ChildProcess {
-  const child = spawn(process.execPath, [KVCTL, ...args], { stdio: 'ignore' });
+  const { child } = startKvctl(args);
   running.add(child);
   return child;
 }
@@ -92,10 +92,7 @@ async function threeNodes(tls: boolean) {
   const endpoints = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
   const members = endpoints.map((at, i) => `n${i + 1}=${at}`).join(',');
   const certs = join(folder, 'certs');
-  if (tls) {
-    const init = ['cert', 'init', 'test', '--members', members, '--in', certs];
-    execFileSync(process.execPath, [KVCTL, ...init], { stdio: 'ignore' });
-  }
+  if (tls) await kvctlOk(['cert', 'init', 'test', '--members', members, '--in', certs]);
   const startEmpty = (id: string, cluster = 'test') =>
     start(
       'serve',

@@ -1,6 +1,4 @@
-import { execFile } from 'node:child_process';
 import { join } from 'node:path';
-import { promisify } from 'node:util';
 import { expect, test } from 'vitest';
 import { CaFolder } from '../../../cli/cert/ca-folder.js';
 import { parseSetting } from '../../../src/node/settings.js';
@@ -9,7 +7,7 @@ import { builtCheckout, kvctlOf } from '../../released/checkout.js';
 import { loadModule } from '../../released/releases.js';
 import { Load } from '../../features/tls/load.js';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { KVCTL, kvctlOk } from '../../support/kvctl.js';
 import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 import { askAs } from '../../support/unary-calls.js';
 
@@ -54,9 +52,9 @@ test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no
   await restart('mixed', plain, cluster.nodes.slice(0, 2));
   for (const line of ['role set orders --read orders/', 'revoke admin']) {
     const flags = ['--identity', admin, '--endpoints', cluster.endpoints.join(',')];
-    await expect(
-      promisify(execFile)(process.execPath, [KVCTL, ...line.split(' '), ...flags]),
-    ).rejects.toThrow('the release on n3 would ignore roles and revocations');
+    await expect(kvctlOk([...line.split(' '), ...flags])).rejects.toThrow(
+      'the release on n3 would ignore roles and revocations',
+    );
   }
   await restart('mixed', plain, cluster.nodes.slice(2));
   await using trial = new Load(await today.connect({ identity: admin }), 'trial');

@@ -10,7 +10,7 @@ import { Load } from '../../features/tls/load.js';
 import { openTcp } from '../../features/tls/raw-sockets.js';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { kvctl, kvctlOk } from '../../support/kvctl.js';
 import { built } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
@@ -40,13 +40,16 @@ beforeAll(() => {
   folder = tempFolder();
 });
 
-async function run(command: string, args: readonly string[], identity = ''): Promise<string> {
-  const env = { ...process.env, QUORATE_IDENTITY: identity };
-  return (await promisify(execFile)(command, args, { cwd: folder, env })).stdout;
+const optionsAs = (identity = '') => ({
+  cwd: folder,
+  env: { ...process.env, QUORATE_IDENTITY: identity },
+});
+
+async function run(command: string, args: readonly string[], identity?: string): Promise<string> {
+  return (await promisify(execFile)(command, args, optionsAs(identity))).stdout;
 }
 
-const kvctl = (line: string, identity?: string) =>
-  run(process.execPath, [KVCTL, ...line.split(' ')], identity);
+const succeeds = (line: string, identity?: string) => kvctlOk(line, optionsAs(identity));
 
 describe('a cluster that is set up as its manual says', () => {
   let nodes: NodeProcess[] = [];
@@ -63,18 +66,18 @@ describe('a cluster that is set up as its manual says', () => {
       ]);
     });
     n1 = nodes[0]?.endpoint ?? '';
-    await kvctl(
+    await succeeds(
       `cert init prod --members ${nodes.map(({ id, endpoint }) => `${id}=${endpoint}/${id}`).join(',')}`,
     );
     for (const node of nodes) {
       copyFileSync(join(folder, 'prod', `${node.id}.pem`), join(folder, `${node.id}.pem`));
       node.launch();
     }
-    await kvctl('cert add shop --role writer --in prod');
+    await succeeds('cert add shop --role writer --in prod');
     await eventually(
       'all serve',
       () =>
-        kvctl('cluster status --identity prod/admin.pem').then(
+        succeeds('cluster status --identity prod/admin.pem').then(
           () => true,
           () => false,
         ),
@@ -85,8 +88,8 @@ describe('a cluster that is set up as its manual says', () => {
 
   test('serves a program and kvctl that have only their file, and tells others what they lack', async () => {
     await run(process.execPath, ['--input-type=module', '-e', PROGRAM], 'prod/shop.pem');
-    expect(await kvctl('get greeting', 'prod/admin.pem')).toContain('hello');
-    await expect(kvctl(`get greeting --endpoints ${n1}`)).rejects.toMatchObject({
+    expect(await succeeds('get greeting', 'prod/admin.pem')).toContain('hello');
+    expect(await kvctl(`get greeting --endpoints ${n1}`, optionsAs())).toMatchObject({
       code: 7,
       stderr: expect.stringContaining('QUORATE_IDENTITY') as unknown,
     });
@@ -94,25 +97,25 @@ describe('a cluster that is set up as its manual says', () => {
 
   test('serves a Python client with a certificate, and none with a foreign one or without', async () => {
     const python = (own: string) => run(PYTHON, ['-c', PYTHON_CLIENT, n1, 'prod/shop.pem', own]);
-    await kvctl(`cert init prod --in foreign --members n1=${n1}`);
+    await succeeds(`cert init prod --in foreign --members n1=${n1}`);
     expect(await python('prod/shop.pem')).toContain('hello');
     expect(await python('foreign/admin.pem')).toContain('UNAVAILABLE');
     expect(await python('')).toContain('UNAVAILABLE');
   });
 
   test('shows and checks its certificates', async () => {
-    expect(await kvctl('cert show prod/shop.pem')).toMatch(/^role +writer$/m);
-    expect(await kvctl('cert check --within 30d', 'prod/admin.pem')).toMatch(
+    expect(await succeeds('cert show prod/shop.pem')).toMatch(/^role +writer$/m);
+    expect(await succeeds('cert check --within 30d', 'prod/admin.pem')).toMatch(
       /^n2 +node .* in 398 days$/m,
     );
-    await expect(kvctl('cert check --within 400d', 'prod/admin.pem')).rejects.toMatchObject({
+    expect(await kvctl('cert check --within 400d', optionsAs('prod/admin.pem'))).toMatchObject({
       code: 1,
     });
   });
 
   test('has certificates that pass the strict checks of OpenSSL, also after each renewal', async () => {
     for (const how of ['--all', '--new-ca', '--new-ca', '--new-ca']) {
-      await kvctl(`cert renew ${how} --in foreign`);
+      await succeeds(`cert renew ${how} --in foreign`);
       for (const [name, purpose] of [
         ['n1', 'sslserver'],
         ['admin', 'sslclient'],
@@ -181,7 +184,7 @@ test('the local cluster does everything with --secure too', async () => {
     expect(await script('env')).toMatch(/^export QUORATE_IDENTITY='.*admin\.pem'$/m);
     expect(await script('demo')).toContain('300 of 300');
     await script('kill n2');
-    await kvctl('put greeting hello', admin);
+    await succeeds('put greeting hello', admin);
     for (const line of ['start n2', 'partition n3', 'heal', 'skew n1 +50ms']) await script(line);
     expect(await script('logs')).toContain('admin has connected');
   } finally {

@@ -1,4 +1,3 @@
-import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { Client, credentials, type MethodDefinition, type ServiceDefinition } from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
@@ -8,11 +7,11 @@ import { connect, KvError, SagaAbort, type Kv } from '../../../src/index.js';
 import { around } from '../../features/transactions/interference.js';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
-import { built, ROOT } from '../../support/paths.js';
+import { kvctl, type KvctlResult } from '../../support/kvctl.js';
+import { ROOT } from '../../support/paths.js';
 
 // Transactions as scripts, operators and other languages see them, on a real node in this process.
 
-const KVCTL = built('cli/kvctl.js');
 const PROTO = join(ROOT, 'proto/quorate.proto');
 let cluster: InProcessCluster;
 let kv: Kv<string>;
@@ -27,17 +26,9 @@ afterAll(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-function kvctl(
-  words: string,
-  ...lines: object[]
-): Promise<{ code: unknown; stdout: string; stderr: string }> {
-  const args = [KVCTL, ...words.split(' '), '--endpoints', cluster.endpoints.join()];
-  return new Promise((resolve) => {
-    const child = execFile(process.execPath, args, (error, stdout, stderr) =>
-      resolve({ code: error?.code ?? 0, stdout, stderr }),
-    );
-    child.stdin?.end(lines.map((line) => JSON.stringify(line)).join('\n'));
-  });
+function onCluster(words: string, ...lines: object[]): Promise<KvctlResult> {
+  const input = lines.map((line) => JSON.stringify(line)).join('\n');
+  return kvctl(`${words} --endpoints ${cluster.endpoints.join()}`, { input });
 }
 
 function unary(name: string, request: object): Promise<unknown> {
@@ -63,13 +54,13 @@ test('kvctl transact writes all lines or none', async () => {
     { op: 'put', key: 'order', value: 'placed', ttl: '1h' },
     { op: 'del', key: 'cart' },
   ];
-  const bad = await kvctl('transact', ...order, { op: 'check', key: 'a' });
+  const bad = await onCluster('transact', ...order, { op: 'check', key: 'a' });
   expect([bad.code, bad.stderr]).toEqual([2, expect.stringContaining('line 4')]);
   const { requestId, version } = JSON.parse(
-    (await kvctl('transact -o json', ...order)).stdout,
+    (await onCluster('transact -o json', ...order)).stdout,
   ) as Record<string, string>;
-  expect((await kvctl(`outcome ${requestId}`)).stdout).toContain(version);
-  const again = await kvctl('transact -o json', ...order);
+  expect((await onCluster(`outcome ${requestId}`)).stdout).toContain(version);
+  const again = await onCluster('transact -o json', ...order);
   expect([again.code, JSON.parse(again.stdout)]).toMatchObject([
     4,
     { committed: false, key: 'order', found: { version } },
@@ -100,15 +91,15 @@ test('kvctl saga shows a run whose undo fails as stuck', async () => {
   const stopping = new AbortController();
   const running = kv.saga('trip', steps, { onError: () => failures++ }).run('a/1', 'ada', stopping);
   await eventually('the undo has failed twice', () => failures > 2);
-  expect((await kvctl('saga list')).stdout).toMatch(/trip +a\/1 +stuck .*the bank is closed/);
-  expect(JSON.parse((await kvctl('saga show trip a/1 -o json')).stdout)).toMatchObject({
+  expect((await onCluster('saga list')).stdout).toMatch(/trip +a\/1 +stuck .*the bank is closed/);
+  expect(JSON.parse((await onCluster('saga show trip a/1 -o json')).stdout)).toMatchObject({
     input: 'ada',
     results: { pay: 7 },
   });
   stopping.abort();
   await expect(running).rejects.toMatchObject({ code: 'CANCELLED', outcome: 'unknown' });
   await kv.put('saga/trip/run/a/1', 'null');
-  expect((await kvctl('saga list')).stdout).toMatch(/unreadable .*saga\/trip\/run\/a\/1/);
+  expect((await onCluster('saga list')).stdout).toMatch(/unreadable .*saga\/trip\/run\/a\/1/);
 });
 
 test('while a decision cannot be reached, writes, explain and doctor say so', async () => {
@@ -117,10 +108,12 @@ test('while a decision cannot be reached, writes, explain and doctor say so', as
     kv.transaction().put('held', '1').commit({ timeoutMs: 2_000 }),
   ).rejects.toMatchObject({ outcome: 'unknown' });
   await expect(kv.put('held', '2', { timeoutMs: 3_000 })).rejects.toThrow('transaction');
-  expect((await kvctl('explain held')).stdout).toMatch(/intent of the transaction .* not decided/s);
+  expect((await onCluster('explain held')).stdout).toMatch(
+    /intent of the transaction .* not decided/s,
+  );
   await eventually(
     'doctor names it',
-    async () => (await kvctl('doctor')).stdout.includes('n4 unreachable'),
+    async () => (await onCluster('doctor')).stdout.includes('n4 unreachable'),
     60_000,
   );
 });

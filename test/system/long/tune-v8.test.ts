@@ -1,11 +1,12 @@
 // What V8 does to a node and to the SDK, as its own traces tell.
 
-import { execFile, spawn, type ChildProcess } from 'node:child_process';
+import { execFile, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { expect, onTestFinished, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
+import { startKvctl } from '../../support/kvctl.js';
 import { built, builtUrl } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -14,15 +15,15 @@ import { tempFolder } from '../../support/temp-folder.js';
 async function serve(entry: 'kvctl.js' | 'command-line.js', v8Flags: readonly string[]) {
   const folder = tempFolder();
   const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
-  const script = built(`cli/${entry}`);
+  const program = built(`cli/${entry}`);
   const settings = ['--node', 'n1', '--members', `n1=${endpoint}`, '--data', join(folder, 'n1')];
-  const child = spawn(process.execPath, [...v8Flags, script, 'serve', ...settings]);
+  const { child } = startKvctl(['serve', ...settings], { program, nodeFlags: v8Flags });
   onTestFinished(async () => {
     await stop(child);
   });
   const node = { endpoint, output: '', stop: () => stop(child) };
   for (const stream of [child.stdout, child.stderr]) {
-    stream.setEncoding('utf8').on('data', (text: string) => (node.output += text));
+    stream.on('data', (text: string) => (node.output += text));
   }
   await eventually(`${entry} serves`, () => node.output.includes('serves cluster'));
   return node;

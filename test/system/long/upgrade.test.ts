@@ -6,15 +6,9 @@ import { openTunnel } from '../../features/observability/tunnel.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
 import { RELEASED, RELEASES } from '../../released/releases.js';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { KVCTL, kvctlTranscript } from '../../support/kvctl.js';
 import { built } from '../../support/paths.js';
 import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
-
-/** The exit code, and all that the program printed. */
-function run(...args: string[]): string {
-  const { status, stdout, stderr } = spawnSync(process.execPath, args, { encoding: 'utf8' });
-  return `${status}: ${stdout}${stderr}`;
-}
 
 async function install(node: NodeProcess, program: string): Promise<void> {
   await node.stop();
@@ -39,7 +33,9 @@ describe.each(RELEASES)('a cluster of release %s', (release) => {
 
   test('is upgraded under load from clients of both releases, and no request fails', () => {
     const chaos = built('test/system/chaos/main.js');
-    expect(run(chaos, '--upgrade', commit, '--rate', '1000', '--gap', '1000')).toMatch(/^0: /);
+    const args = [chaos, '--upgrade', commit, '--rate', '1000', '--gap', '1000'];
+    const { status, stdout, stderr } = spawnSync(process.execPath, args, { encoding: 'utf8' });
+    expect(status, stdout + stderr).toBe(0);
   });
 });
 
@@ -48,22 +44,22 @@ describe('a cluster of an earlier folder format', () => {
     const earlier = kvctlOf(builtCheckout(RELEASED['0.1.0'].commit));
     await using cluster = await ProcessCluster.start(3, [], earlier);
     const [n1, n2, n3] = [cluster.node('n1'), cluster.node('n2'), cluster.node('n3')];
-    const endpoints = ['--endpoints', n1.endpoint];
-    const kvctl = (...args: string[]) => run(KVCTL, 'cluster', ...args, ...endpoints);
-    expect(run(earlier, 'put', 'k', 'before', ...endpoints)).toMatch(/^0: /);
-    expect(kvctl('finalize')).toContain('Upgrade all nodes first');
+    const onN1 = (line: string, program = KVCTL) =>
+      kvctlTranscript(`${line} --endpoints ${n1.endpoint}`, { program });
+    expect(await onN1('put k before', earlier)).toMatch(/^0: /);
+    expect(await onN1('cluster finalize')).toContain('Upgrade all nodes first');
     for (const node of [n1, n2]) {
       await install(node, KVCTL);
       await cluster.ready();
     }
-    expect(kvctl('status')).toContain('waits for the new release on n3');
-    expect(kvctl('finalize')).toContain('an earlier release still runs on n3');
+    expect(await onN1('cluster status')).toContain('waits for the new release on n3');
+    expect(await onN1('cluster finalize')).toContain('an earlier release still runs on n3');
 
     await eventually('both know the identity of the cluster', () =>
       [n1, n2].every(({ log }) => log.includes('the cluster has an identity')),
     );
     await n3.stop();
-    expect(kvctl('finalize', '--dead', 'n3')).toMatch(/^0: The upgrade is final/);
+    expect(await onN1('cluster finalize --dead n3')).toMatch(/^0: The upgrade is final/);
     rmSync(join(cluster.folder, 'n3'), { recursive: true });
     n3.launch();
     await eventually('n3 is told what to do', () => n3.log.includes('upgrade n3'));
@@ -75,26 +71,27 @@ describe('a cluster of an earlier folder format', () => {
     expect(n3.log).toContain('the data folder has format 5');
     await install(n3, KVCTL);
     await cluster.ready();
-    expect(kvctl('status')).not.toContain('Upgrade:');
-    expect(run(earlier, 'get', 'k', '--consistency', 'ALL', ...endpoints)).toMatch(/^0: before/);
+    expect(await onN1('cluster status')).not.toContain('Upgrade:');
+    expect(await onN1('get k --consistency ALL', earlier)).toMatch(/^0: before/);
   });
 });
 
 test('nodes of 0.3.0 and of today are healthy together, to the kvctl of either', async () => {
   const earlier = kvctlOf(builtCheckout(RELEASED['0.3.0'].commit));
   await using cluster = await ProcessCluster.start(3, [], earlier);
-  const endpoints = ['--endpoints', cluster.endpoints.join()];
   await eventually('the new cluster has finalized itself', () =>
     cluster.nodes.some(({ log }) => log.includes('the cluster is finalized')),
   );
   await install(cluster.node('n1'), KVCTL);
   await cluster.ready();
-  for (const kvctl of [earlier, KVCTL]) {
-    const status = run(kvctl, 'cluster', 'status', ...endpoints);
+  for (const program of [earlier, KVCTL]) {
+    const onCluster = (line: string) =>
+      kvctlTranscript(`${line} --endpoints ${cluster.endpoints.join()}`, { program });
+    const status = await onCluster('cluster status');
     expect(status).toMatch(/^0: /);
     expect(status).toMatch(/^n2 .* 0\.3\.0/m);
-    expect(run(kvctl, 'cluster', 'finalize', ...endpoints)).toMatch(/^0: /);
-    expect(run(kvctl, 'verify', ...endpoints)).toMatch(/^0: /);
-    expect(run(kvctl, 'doctor', '--probe', ...endpoints)).toContain('3 of 3 replicas serve');
+    expect(await onCluster('cluster finalize')).toMatch(/^0: /);
+    expect(await onCluster('verify')).toMatch(/^0: /);
+    expect(await onCluster('doctor --probe')).toContain('3 of 3 replicas serve');
   }
 });

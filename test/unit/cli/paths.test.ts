@@ -10,7 +10,7 @@ beforeAll(async () => {
   port = String((await freePorts(1))[0]);
 });
 
-function kvctl(line: string): Promise<unknown> {
+function parse(line: string): Promise<unknown> {
   const words = `--endpoints 127.0.0.1:PORT --timeout 100ms ${line}`.split(' ');
   const args = words.map((word) => word.replace('URL', URL).replace('PORT', port));
   return createProgram().parseAsync(args, { from: 'user' });
@@ -35,7 +35,7 @@ test.each([
   ['serve --config URL', 'on this machine'],
   ['dev --port PORT --data URL', 'on this machine'],
 ])('kvctl %s is refused, without repeating the URL', async (line, advice) => {
-  await expect(kvctl(line)).rejects.toMatchObject({
+  await expect(parse(line)).rejects.toMatchObject({
     message: expect.stringMatching(/^[\w-]+: s3:\/\/\.\.\. is a URL, not a path$/) as string,
     advice: expect.stringContaining(advice) as string,
   });
@@ -47,13 +47,13 @@ test('the local cluster refuses a URL as its folder', async () => {
 });
 
 test.each(['s3:/bucket/x', 'ada@host:/backups'])('%s is no local folder either', async (path) => {
-  await expect(kvctl(`restore ${path} --list`)).rejects.toThrow('is a URL');
+  await expect(parse(`restore ${path} --list`)).rejects.toThrow('is a URL');
 });
 
 test.each(['./s3:/bucket', 'C:/backups', 'at-10:30/x'])('%s is a path', async (path) => {
-  await expect(kvctl(`restore ${path} --list`)).rejects.not.toThrow('is a URL');
+  await expect(parse(`restore ${path} --list`)).rejects.not.toThrow('is a URL');
 });
 
 test('keys and values may be URLs', async () => {
-  await expect(kvctl('put URL URL')).rejects.toMatchObject({ retryable: true });
+  await expect(parse('put URL URL')).rejects.toMatchObject({ retryable: true });
 });
