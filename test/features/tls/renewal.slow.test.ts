@@ -5,9 +5,9 @@ import { CaFolder } from '../../../cli/cert/ca-folder.js';
 import { loadConfig } from '../../../cli/serve/config.js';
 import { runNode, type RunningNode } from '../../../src/node/run-node.js';
 import { parseIdentity } from '../../../src/wire/tls/identity.js';
-import { eventually } from '../../support/eventually.js';
 import { kvctl, type KvctlResult } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
+import { untilState } from '../../support/readiness.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 // The tests tell one story, on one folder.
@@ -53,7 +53,7 @@ test('a node is certified for a new address, and keeps its zone', async () => {
   expect(read('n1').certificate.checkIP('127.0.0.1')).toBeDefined();
   await CaFolder.open(prod).renew('all');
   const node = await start('n1');
-  await eventually('n1 serves', async () => (await node.status()).state === 'serving');
+  await untilState([{ id: 'n1', status: () => node.status() }], 'serving');
 });
 
 test('cluster add takes address and zone from the identity of the node, wherever that lies', async () => {

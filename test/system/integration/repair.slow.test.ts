@@ -4,7 +4,7 @@ import { encodeRecord } from '../../../src/core/records/record.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
-import { NO_FAULT_SETTINGS, type NodeStatusReport } from '../../../src/wire/messages/reports.js';
+import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { eventually } from '../../support/eventually.js';
 import { kvctl, type KvctlResult } from '../../support/kvctl.js';
@@ -28,15 +28,6 @@ class Bench implements AsyncDisposable {
 
   run(...args: string[]): Promise<KvctlResult> {
     return kvctl(args, { endpoints: this.cluster.endpoints });
-  }
-
-  async status(id: string): Promise<NodeStatusReport> {
-    const client = openUnaryClient(this.cluster.node(id).endpoint, { timeoutMs: 5_000 });
-    try {
-      return await client.status();
-    } finally {
-      client.close();
-    }
   }
 
   /** Cuts n3 off from the others in both directions, or connects it again. */
@@ -93,7 +84,7 @@ describe('a difference between replicas', () => {
     await store.close();
     n3.launch();
     await bench.cluster.ready();
-    await eventually('n3 has its trees', async () => (await bench.status('n3')).repair.treesReady);
+    await eventually('n3 has its trees', async () => (await n3.status()).repair.treesReady);
 
     const verify = await bench.run('verify', '-o', 'json');
     expect(verify.code).toBe(8);
@@ -171,7 +162,7 @@ describe('a difference between replicas', () => {
     await store.close();
     n1.launch();
     await eventually('n1 knows of the damage', async () => {
-      const status = await bench.status('n1').catch(() => undefined);
+      const status = await n1.status().catch(() => undefined);
       return status?.repair.treesReady === true && status.repair.corruptKeys === 1;
     });
     const client = openUnaryClient(n1.endpoint, { timeoutMs: 5_000 });
@@ -221,9 +212,9 @@ describe('a network partition', () => {
       const { code } = await bench.run('verify');
       return code === 0;
     });
-    for (const id of ['n1', 'n2', 'n3']) {
-      await eventually(`${id} owes nothing`, async () => {
-        const { hints, repairs } = await bench.status(id);
+    for (const node of bench.cluster.nodes) {
+      await eventually(`${node.id} owes nothing`, async () => {
+        const { hints, repairs } = await node.status();
         // The SDK probes a silent node with reads, but of an absent key.
         expect(repairs).toBe(0);
         return hints.owed.length === 0;

@@ -4,6 +4,7 @@ import { openUnaryClient, type UnaryClient } from '../../../src/wire/client/unar
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
 import { eventually } from '../../support/eventually.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
+import { untilState } from '../../support/readiness.js';
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 
@@ -143,10 +144,7 @@ describe('three nodes, each a process of its own', () => {
     const unary = client('n1');
     await kv.put('skew', 'before', { consistency: 'ALL' });
     await unary.setFaults({ ...NO_FAULT_SETTINGS, skewMs: 5_000 });
-    await eventually(
-      'n1 is quarantined',
-      async () => (await unary.status()).state === 'quarantined',
-    );
+    await untilState([cluster.node('n1')], 'quarantined');
     await expect(unary.put(bytes('skew'), bytes('x'))).rejects.toMatchObject({
       code: 'QUARANTINED',
       outcome: 'none',
@@ -159,7 +157,7 @@ describe('three nodes, each a process of its own', () => {
     // The SDK uses the other nodes, and the wrong clock does not affect its versions.
     await kv.put('skew', 'after');
     await unary.setFaults(NO_FAULT_SETTINGS);
-    await eventually('n1 is back', async () => (await unary.status()).state === 'serving');
+    await untilState([cluster.node('n1')], 'serving');
     await unary.put(bytes('skew'), bytes('again'));
   });
 

@@ -1,8 +1,6 @@
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect } from '../../../src/index.js';
-import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
-import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { eventually } from '../../support/eventually.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
@@ -34,14 +32,7 @@ function launch(data: string, id: string, places: readonly number[]): NodeProces
   return node;
 }
 
-async function statusOf({ endpoint }: NodeProcess): Promise<NodeStatusReport | undefined> {
-  const client = openUnaryClient(endpoint, { timeoutMs: 1_000 });
-  try {
-    return await client.status().catch(() => undefined);
-  } finally {
-    client.close();
-  }
-}
+const statusOf = (node: NodeProcess) => node.status().catch(() => undefined);
 
 async function serves(node: NodeProcess, peers = 2): Promise<void> {
   const holds = async (): Promise<boolean> => {

@@ -2,6 +2,7 @@ import { randomBytes } from 'node:crypto';
 import { expect, test } from 'vitest';
 import type { KvError } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
+import { untilState } from '../../support/readiness.js';
 import { connectTo, startOnFaultyDisks } from '../disk/on-faulty-disks.js';
 
 const MIB = 1024 * 1024;
@@ -24,6 +25,8 @@ test('disks that are full of expired values take puts again while a node is down
   let stored = 0;
   const storesTenMib = async () => (await put(`again/${stored}`)) === 'stored' && ++stored === 40;
   await eventually('the space is back', storesTenMib, 400_000);
-  await cluster.restart([cluster.node()]);
+  // Only n1 must serve, because the disks of the others may be full again.
+  cluster.node().launch();
+  await untilState([cluster.node()], 'serving');
   expect(await kv.count('session/')).toBe(0);
 }, 600_000);

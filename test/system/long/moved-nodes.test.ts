@@ -2,7 +2,6 @@ import { cpSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { connect } from '../../../src/index.js';
-import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { eventually } from '../../support/eventually.js';
 import { kvctl } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
@@ -44,25 +43,17 @@ function launchAdded(place: number, seed: number): void {
 
 /** Waits until the node is connected to the others at these addresses. */
 async function isConnectedTo(node: NodeProcess, others: readonly number[]): Promise<void> {
-  const client = openUnaryClient(node.endpoint, { timeoutMs: 1_000 });
-  try {
-    const wanted = others.map(at).sort();
-    await eventually(
-      `${node.id} is connected to ${wanted.join(' and ')}\n${node.log}`,
-      async () => {
-        const status = await client.status().catch(() => undefined);
-        const connected = status?.peers.filter(({ state }) => state === 'connected') ?? [];
-        return (
-          connected
-            .map(({ address }) => address)
-            .sort()
-            .join() === wanted.join()
-        );
-      },
+  const wanted = others.map(at).sort();
+  await eventually(`${node.id} is connected to ${wanted.join(' and ')}\n${node.log}`, async () => {
+    const status = await node.status().catch(() => undefined);
+    const connected = status?.peers.filter(({ state }) => state === 'connected') ?? [];
+    return (
+      connected
+        .map(({ address }) => address)
+        .sort()
+        .join() === wanted.join()
     );
-  } finally {
-    client.close();
-  }
+  });
 }
 
 test('nodes with new addresses are found by the other nodes, through a seed, and by the SDK', async () => {

@@ -8,6 +8,7 @@ import { openUnaryClient, type UnaryClient } from '../../../src/wire/client/unar
 import { eventually } from '../../support/eventually.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
+import { untilState } from '../../support/readiness.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
@@ -25,12 +26,6 @@ async function prepare(data: string, ...extra: readonly string[]): Promise<void>
   client = openUnaryClient(endpoint, { timeoutMs: 2_000 });
 }
 
-const serves = (): Promise<void> =>
-  eventually(`n1 serves\n${node.log}`, async () => {
-    const report = await client.status().catch(() => undefined);
-    return report?.state === 'serving';
-  });
-
 beforeEach(() => {
   folder = tempFolder();
 });
@@ -44,7 +39,7 @@ describe('a node keeps running', () => {
   test('if the disk of its log is full', async () => {
     await prepare(join(folder, 'n1'));
     node.launch('exec "$@" 2>/dev/full');
-    await serves();
+    await untilState([node], 'serving');
     await client.put(bytes('k'), bytes('v'));
     expect(await node.stop()).toBe(0);
   });
@@ -54,7 +49,7 @@ describe('a node keeps running', () => {
     node.launch();
     await eventually('it says something', () => node.log !== '');
     node.stopReading();
-    await serves();
+    await untilState([node], 'serving');
     await client.put(bytes('k'), bytes('v'));
     expect(await node.stop()).toBe(0);
   });
@@ -68,12 +63,7 @@ test('a node that waits for the others does not look healthy', async () => {
   const args = ['--node', 'n1', '--members', members, '--data', join(folder, 'n1')];
   node = new NodeProcess('n1', endpoint, args);
   node.launch();
-  await eventually('n1 answers', () =>
-    client.status().then(
-      ({ state }) => state === 'waiting',
-      () => false,
-    ),
-  );
+  await untilState([node], 'waiting');
   expect(await client.health('quorate.v1.Kv')).toBe('NOT_SERVING');
   expect(await client.health('quorate.v1.Kv.writes')).toBe('NOT_SERVING');
 });
@@ -83,7 +73,7 @@ describe('a node with a damaged data folder', () => {
     const data = join(folder, 'n1');
     await prepare(data);
     node.launch();
-    await serves();
+    await untilState([node], 'serving');
     await client.put(bytes('k'), bytes('v'));
     await node.stop();
     truncateSync(join(data, 'CURRENT'));
@@ -91,7 +81,7 @@ describe('a node with a damaged data folder', () => {
     expect(await node.ended()).toBe(1);
     expect(node.log).toMatch(/CURRENT[^]*--trust-folder/);
     node.launch('exec "$@" --trust-folder');
-    await serves();
+    await untilState([node], 'serving');
     expect(await client.get(bytes('k'))).toMatchObject({ found: true });
   });
 
@@ -109,11 +99,8 @@ describe('a node with a damaged data folder', () => {
     truncateSync(join(cluster.folder, 'n2', 'CURRENT'));
     n2.launch();
     const toN2 = openUnaryClient(n2.endpoint, { timeoutMs: 2_000 });
-    await eventually('n2 serves again', async () => {
-      const report = await toN2.status().catch(() => undefined);
-      return report?.state === 'serving';
-    });
-    const { setAside } = await toN2.status();
+    await untilState([n2], 'serving');
+    const { setAside } = await n2.status();
     expect(setAside).toMatchObject([{ reason: 'CURRENT names no manifest that exists' }]);
     expect(n2.log).toContain(setAside[0]?.folder);
     expect(await toN2.get(bytes('k'), { consistency: 'ONE' })).toMatchObject({ found: true });
@@ -136,7 +123,9 @@ test.each([
     expect(node.log).toMatch(named);
     return;
   }
-  await serves();
+  await untilState([node], 'serving');
+  // The client connects now, while the node still has file handles.
+  await client.status();
   const port = Number(node.endpoint.split(':')[1]);
   const sockets = Array.from({ length: limit }, () =>
     connect(port, '127.0.0.1').on('error', () => {}),
@@ -150,7 +139,7 @@ test.each([
 test('signals of log rotation neither end a node nor open a debugger', async () => {
   await prepare(join(folder, 'n1'));
   node.launch();
-  await serves();
+  await untilState([node], 'serving');
   for (const signal of ['SIGHUP', 'SIGUSR1', 'SIGUSR2'] as const) {
     node.signal(signal);
     await eventually(`${signal} is in the log`, () => node.log.includes(`${signal}: ignored`));
@@ -181,7 +170,7 @@ test.skipIf(!canMount)(
     other.close();
     await once(other, 'close');
     node.launch(named);
-    await serves();
+    await untilState([node], 'serving');
     const second = openUnaryClient(`127.0.0.2:${port}`, { timeoutMs: 2_000 });
     expect((await second.status()).nodeId).toBe('n1');
     second.close();
@@ -197,7 +186,7 @@ test.skipIf(!canMount)(
     node.launch(
       `exec unshare -Urm sh -c 'mount -t tmpfs -o size=48m none ${disk} && exec "$@" 2>${disk}/log' sh "$@"`,
     );
-    await serves();
+    await untilState([node], 'serving');
     const inside = join(`/proc/${node.pid}/root`, disk);
     const log = (): string => readFileSync(join(inside, 'log'), 'utf8');
     await client.put(bytes('before'), bytes('v'));

@@ -8,8 +8,7 @@ import { loadModule } from '../../released/releases.js';
 import { Load } from '../../features/tls/load.js';
 import { eventually } from '../../support/eventually.js';
 import { KVCTL, kvctlOk } from '../../support/kvctl.js';
-import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
-import { askAs } from '../../support/unary-calls.js';
+import { ProcessCluster } from '../../support/process-cluster.js';
 
 type Stage = 'released' | 'mixed' | 'secure';
 
@@ -20,30 +19,15 @@ test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no
   const folder = join(cluster.folder, 'identities');
   await CaFolder.init(folder, 'test', parseSetting('members', cluster.members, 'members'));
   const admin = join(folder, 'admin.pem');
-  const statusOf = ({ program, endpoint }: NodeProcess) =>
-    askAs(program === KVCTL ? admin : '', endpoint, (client) => client.status()).catch(
-      () => undefined,
-    );
 
   async function restart(stage: Stage, load: Load, nodes = cluster.nodes): Promise<void> {
     for (const node of nodes) {
       expect(await node.stop()).toBe(0);
       node.program = stage === 'released' ? kvctlOf(checkout) : KVCTL;
+      node.clientIdentity = stage === 'released' ? '' : admin;
       const secure = `--identity '${join(folder, `${node.id}.pem`)}'`;
       node.launch(`exec "$@" ${{ released: '', mixed: `${secure} --insecure`, secure }[stage]}`);
-      for (const each of cluster.nodes) {
-        await eventually(
-          `${each.id} serves after ${node.id} became ${stage}`,
-          async () => {
-            const status = await statusOf(each);
-            return (
-              status?.state === 'serving' &&
-              status.peers.every(({ state }) => state === 'connected')
-            );
-          },
-          90_000,
-        );
-      }
+      await cluster.ready();
       await load.goesOn();
     }
   }
@@ -68,7 +52,7 @@ test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no
   for (const node of cluster.nodes) {
     await eventually(
       `all connections to ${node.id} have TLS`,
-      async () => (await statusOf(node))?.identity?.plainClients.length === 0,
+      async () => (await node.status().catch(() => undefined))?.identity?.plainClients.length === 0,
     );
   }
   await restart('secure', secured);
