@@ -49,7 +49,7 @@ const MINUTES = { testTimeout: 1_200_000, hookTimeout: 1_200_000 };
 const filesOf = (patterns: string[]) => patterns.map((each) => `test/${each}.test.ts`);
 
 /** A project with the files of the first group that are in none of the other groups. */
-function project(
+export function project(
   name: string,
   [own, ...others]: readonly [string[], ...string[][]],
   settings: TestProjectInlineConfiguration['test'],

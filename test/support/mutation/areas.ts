@@ -1,7 +1,11 @@
-/** A part of the product that is mutated, and the tests that must notice. Paths are under `dist/`. */
+import { readdirSync } from 'node:fs';
+import { join, sep } from 'node:path';
+import { ROOT } from '../paths.js';
+
+/** A part of the product that is mutated, and the tests that must notice, as source paths. */
 interface Area {
   readonly code: readonly RegExp[];
-  /** Simulated seeds, slow tests and real processes are left out, because they take too long. */
+  /** Slow and virtual test files are left out, because they take too long. */
   readonly tests: readonly RegExp[];
 }
 
@@ -47,3 +51,25 @@ export const AREAS: Readonly<Record<string, Area>> = {
     tests: [/^test\/features\/backup\/(cluster|files|restore)/],
   },
 };
+
+export function codeOf(area: Area): string[] {
+  return findFiles(area.code, /\.ts$/);
+}
+
+export function testsOf(area: Area): string[] {
+  return findFiles(area.tests, /(?<!\.slow|\.virtual)\.test\.ts$/);
+}
+
+/** Throws if a pattern matches nothing, so that a moved folder is not silently skipped. */
+function findFiles(patterns: readonly RegExp[], ending: RegExp): string[] {
+  const files = ['src', 'cli', 'test'].flatMap((folder) =>
+    readdirSync(join(ROOT, folder), { recursive: true, encoding: 'utf8' }).map(
+      (path) => `${folder}/${path.replaceAll(sep, '/')}`,
+    ),
+  );
+  return patterns.flatMap((pattern) => {
+    const found = files.filter((path) => ending.test(path) && pattern.test(path));
+    if (found.length === 0) throw new Error(`No file matches ${pattern}: update areas.ts.`);
+    return found;
+  });
+}
