@@ -66,6 +66,7 @@ export function project(
       // Generous, so that only a test that hangs fails, and not one on a slow machine.
       testTimeout: 300_000,
       hookTimeout: 300_000,
+      expect: { poll: { timeout: 120_000 } },
       execArgv: ['--max-semi-space-size=64'],
       // Node.js loads compiled code itself, be it of this build or of an earlier release.
       server: { deps: { external: [/\/dist\/.*\.js$/] } },

@@ -32,7 +32,6 @@ test.each([3, 4, 6, 9])(
     const replicas = [...new Set(replace.mock.contexts as ExpiredValues[])];
     expect(replicas.reduce((sum, { replaced }) => sum + replaced, 0)).toBeGreaterThan(10);
   },
-  300_000,
 );
 
 test('the law of expiry finds values that are replaced too early', async () => {

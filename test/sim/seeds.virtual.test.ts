@@ -3,8 +3,8 @@ import { replayCommand, Totals } from './report.js';
 import { run } from './run.js';
 import { runMany, seedsFrom, wishOf } from './simulate.js';
 
-/** `npm run test:long` goes on from here. */
-const SEEDS = 100;
+/** The CI gate runs fewer. `npm run test:long` continues after the default. */
+const SEEDS = Number(process.env['SIM_SEEDS'] ?? 100);
 
 test('a simulated cluster keeps every law under every fault', async () => {
   const totals = new Totals();

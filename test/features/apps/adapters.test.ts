@@ -152,7 +152,7 @@ test('unstorage: a watch outlives a listener that fails, and ends with dispose',
   other.dispose();
   expect(calls).toBe(callsBefore);
   warn.mockRestore();
-}, 20_000);
+});
 
 test('express-session: touch stores the cookie, and a cookie without an end gets the default', async () => {
   const call = sessionStore('rolling/');
@@ -281,7 +281,6 @@ test.each(Object.entries(ADAPTERS))(
     });
     await fc.assert(law, { seed: 1, numRuns: 15, endOnFailure: true });
   },
-  60_000,
 );
 
 test('while the cluster is away, calls in a line do not each wait a timeout longer', async () => {

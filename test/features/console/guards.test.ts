@@ -143,7 +143,7 @@ test('the console can do only what the role of its identity allows', async () =>
   });
   await reader.call('startProbe', { seconds: 60 });
   await expect
-    .poll(() => reader.call('probe', {}), { timeout: 30_000 })
+    .poll(() => reader.call('probe', {}))
     .toMatchObject({
       isRunning: false,
       failure: { code: 'FORBIDDEN' },

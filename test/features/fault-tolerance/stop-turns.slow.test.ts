@@ -30,7 +30,7 @@ test('two nodes that both find it safe to stop take turns', async () => {
     await waitForTurn({ ...client, announceStop }, { ...settings, output: 'json' }, Infinity);
     granted.push(node);
   };
-  const calls = [n1, n2].map((client) =>
+  const calls = [n1, n2].map((node) =>
     withNode(node.endpoint, settings, (client) => ask(node, client)),
   );
   await Promise.race(calls);

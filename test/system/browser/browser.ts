@@ -50,6 +50,8 @@ export async function openPage(
   options: BrowserContextOptions = {},
 ): Promise<OpenPage> {
   const page = await browser.newPage({ viewport: { width: 1_024, height: 900 }, ...options });
+  // Only a page that hangs should fail a test, not a slow one.
+  page.setDefaultTimeout(120_000);
   const { origin } = new URL(address);
   const problems: string[] = [];
   page.on('pageerror', (error) => problems.push(error.message));

@@ -105,9 +105,7 @@ test('the list follows writes of others, and has pages', async () => {
   await shows(page, 'Keys', 'No keys here');
   await kv.putMany(Array.from({ length: 60 }, (_, at) => [`page/k${100 + at}`, Buffer.from('x')]));
   await link('k149').waitFor();
-  await expect
-    .poll(() => page.getByRole('button', { name: 'Next' }).isEnabled(), { timeout: 30_000 })
-    .toBe(true);
+  await expect.poll(() => page.getByRole('button', { name: 'Next' }).isEnabled()).toBe(true);
   await press(page, 'Next');
   await link('k159').waitFor();
   await press(page, 'Previous');

@@ -1,4 +1,4 @@
-import { spawnSync } from 'node:child_process';
+import { execFileSync } from 'node:child_process';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
@@ -99,10 +99,10 @@ async function startObjectStore(operator: Operator): Promise<void> {
   operator.variables['REMOTE'] = 's3:my-bucket/quorate';
 }
 
-/** Empty if the clone does not have the release. */
+/** Throws in a shallow clone, which lacks the release. */
 function shippedIn(commit: string, name: string): string {
   const options = { cwd: ROOT, encoding: 'utf8' } as const;
-  return spawnSync('git', ['show', `${commit}:cluster/deploy/${name}`], options).stdout;
+  return execFileSync('git', ['show', `${commit}:cluster/deploy/${name}`], options);
 }
 
 test.concurrent(
@@ -222,9 +222,8 @@ test.concurrent('a rolling update waits for stale DNS records, and no request fa
 
 test.concurrent(
   'kubernetes.yml applies over that of 0.5.0, and Helm adopts the result',
-  async ({ skip }) => {
+  async () => {
     const manifest = shippedIn(RELEASE_0_5_0, 'kubernetes.yml');
-    skip(!manifest, 'the clone does not have release 0.5.0');
     await inNamespace('adopt', async (operator) => {
       writeFileSync(join(operator.folder, 'kubernetes.yml'), manifest);
       const oldCommands = stepsUnder(shippedIn(RELEASE_0_5_0, 'README.md'), 'Kubernetes')

@@ -1,4 +1,4 @@
-import { execFile, spawnSync } from 'node:child_process';
+import { execFile } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -7,7 +7,7 @@ import { ProcessCluster } from '../../support/process-cluster.js';
 
 const withoutComments = (said: string) => said.replaceAll(/\/\/.*/g, '').replaceAll(/\s+/g, ' ');
 
-describe.skipIf(spawnSync('grpcurl', ['-version']).error)('grpcurl', () => {
+describe('grpcurl', () => {
   let cluster: ProcessCluster;
   beforeAll(async () => void (cluster = await ProcessCluster.start(1, ['--replication', '1'])));
   afterAll(() => cluster[Symbol.asyncDispose]());

@@ -25,9 +25,9 @@ describe('when the event loop was blocked past a deadline', () => {
   let kv: Kv<string>;
   beforeAll(async () => {
     cluster = await ProcessCluster.start(1);
-    kv = await connect(cluster.endpoints);
+    kv = await connect({ endpoints: cluster.endpoints, connectTimeoutMs: 60_000 });
     await kv.put('k', 'v', { timeoutMs: 40_000 });
-  }, 90_000);
+  });
   afterAll(async () => {
     await kv.close();
     await cluster[Symbol.asyncDispose]();

@@ -96,7 +96,7 @@ test('to a client that has been connected, HTTP 404 is an outage, which its watc
   hasRoute = false;
   for (const stream of served) stream.destroy();
   const failure = () => hasty.get('k').catch((error: unknown) => error);
-  await expect.poll(async () => String(await failure()), { timeout: 30_000 }).toContain('404');
+  await expect.poll(async () => String(await failure())).toContain('404');
   const leaving = new AbortController();
   const watch = hasty.watch({ prefix: 'k', signal: leaving.signal })[Symbol.asyncIterator]();
   const ended = watch.next().catch((error: unknown) => error);
