@@ -2,6 +2,7 @@ import { availableParallelism } from 'node:os';
 import { basename, join } from 'node:path';
 import { defineConfig, type TestProjectInlineConfiguration } from 'vitest/config';
 import { parseCLI } from 'vitest/node';
+import manifest from '../package.json' with { type: 'json' };
 import { CountReporter } from './count-reporter.js';
 import { ROOT } from './support/paths.js';
 
@@ -27,22 +28,17 @@ const FAST = [
   'conventions/*',
   'sim/**/*',
 ];
-/** The remaining files belong to the project `medium`. */
-const ALL_GROUPS = [
-  LONG,
-  VIRTUAL,
-  SLOW,
-  BROWSER,
-  DISK,
-  HOSTS,
-  KUBERNETES,
-  FEATURES,
-  PROCESSES,
-  FAST,
-];
+/** These folders each have a command of their own, whatever their files are named. */
+const OWN_COMMAND = [LONG, BROWSER, DISK, HOSTS, KUBERNETES];
 
 /** The projects that run if the command line names neither files nor projects. */
 const DEFAULT_PROJECTS = ['fast', 'medium', 'processes'];
+
+/** The examples import the package by its name, and must share its classes with the tests. */
+const OWN_PACKAGE = Object.entries(manifest.exports).map(([subpath, entry]) => ({
+  find: new RegExp(`^quorate${subpath.slice(1)}$`),
+  replacement: join(ROOT, entry.default.replace(/^\.\/dist\/(.*)\.js$/, '$1.ts')),
+}));
 
 const MINUTES = { testTimeout: 1_200_000, hookTimeout: 1_200_000 };
 
@@ -56,8 +52,7 @@ export function project(
 ): TestProjectInlineConfiguration {
   return {
     root: ROOT,
-    // The examples import the package by its name, and must share its classes with the tests.
-    resolve: { alias: [{ find: /^quorate$/, replacement: join(ROOT, 'src/index.ts') }] },
+    resolve: { alias: OWN_PACKAGE },
     test: {
       name,
       include: filesOf(own),
@@ -97,11 +92,11 @@ export default defineConfig({
     },
     projects: [
       project('fast', [FAST, VIRTUAL, SLOW], { isolate: false }),
-      project('medium', [['**/*'], ...ALL_GROUPS], { isolate: false }),
+      project('medium', [['**/*'], FAST, PROCESSES, FEATURES, VIRTUAL, SLOW, ...OWN_COMMAND], { isolate: false }),
       project('processes', [PROCESSES, VIRTUAL, SLOW], {}),
       project('features', [FEATURES, VIRTUAL, SLOW], { isolate: false }),
-      project('virtual', [VIRTUAL], { ...MINUTES, sequence: { groupOrder: 1 } }),
-      project('slow', [SLOW], { ...MINUTES, sequence: { groupOrder: 2 } }),
+      project('virtual', [VIRTUAL, ...OWN_COMMAND], { ...MINUTES, sequence: { groupOrder: 1 } }),
+      project('slow', [SLOW, ...OWN_COMMAND], { ...MINUTES, sequence: { groupOrder: 2 } }),
       project('long', [LONG], { ...MINUTES, maxWorkers: 1, sequence: { groupOrder: 3 } }),
       project('browser', [BROWSER], { maxWorkers: 1, sequence: { groupOrder: 4 } }),
       project('disk', [DISK], { sequence: { groupOrder: 5 } }),

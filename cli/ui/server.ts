@@ -2,6 +2,7 @@ import { randomBytes, timingSafeEqual } from 'node:crypto';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http';
+import { createRequire } from 'node:module';
 import type { AddressInfo } from 'node:net';
 import { CommandFailure, errorView, EXIT, refusal, usageError } from '../failure.js';
 
@@ -59,7 +60,7 @@ export async function startServer(port: number, dispatch: Dispatch) {
   const token = randomBytes(24).toString('base64url');
   const files = new Map<string, { body: Buffer; type: string }>(
     FILES.map(([path, name, type]) => {
-      const body = readFileSync(new URL(`../../bundle/ui/${name}`, import.meta.url));
+      const body = readFileSync(createRequire(import.meta.url).resolve(`#console/${name}`));
       return [path, { body, type }];
     }),
   );

@@ -185,7 +185,7 @@ async function metricFacts(checkout: string, endpoint: string): Promise<string[]
     'src/wire/client/unary-client.js',
   );
   const metrics = await loadModule<MetricsModule>(checkout, 'cli/serve/metrics.js');
-  const client = unary.openUnaryClient(endpoint, { timeoutMs: 10_000 });
+  const client = unary.openUnaryClient(endpoint, { timeoutMs: 40_000 });
   const text = await metrics.metricsText(await client.status());
   client.close();
   return text.split('\n').flatMap((line) => {

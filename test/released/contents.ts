@@ -1,9 +1,10 @@
 import { createHash } from 'node:crypto';
 import { bytesCodec, connect, formatVersion, type Consistency, type Entry } from 'quorate';
+import { PATIENT } from '../support/patient.js';
 
 /** All that a scan finds, a line for each key: what a later release has to find too. */
 export async function contentsOf(endpoints: string): Promise<string[]> {
-  await using kv = await connect({ endpoints, codec: bytesCodec });
+  await using kv = await connect({ endpoints, ...PATIENT, codec: bytesCodec });
   const lines: string[] = [];
   for await (const entry of kv.scan()) lines.push(lineOf(entry));
   return lines;
@@ -15,7 +16,7 @@ export async function readOneByOne(
   keys: readonly Uint8Array[],
   consistency: Consistency,
 ): Promise<string[]> {
-  await using kv = await connect({ endpoints, codec: bytesCodec, consistency });
+  await using kv = await connect({ endpoints, ...PATIENT, codec: bytesCodec, consistency });
   const entries = await Promise.all(keys.map((key) => kv.getEntry(key)));
   return entries.filter((entry) => entry !== undefined).map(lineOf);
 }

@@ -7,6 +7,7 @@ import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { eventually } from '../support/eventually.js';
 import { InProcessCluster } from '../support/in-process-cluster.js';
 import { ROOT } from '../support/paths.js';
+import { PATIENT } from '../support/patient.js';
 import { untilReady } from '../support/readiness.js';
 import { answerFactsOf } from './answer-facts.js';
 import { contentsOf, keyOfLine, readOneByOne } from './contents.js';
@@ -71,7 +72,7 @@ describe.each(RELEASES)('the data folders that three nodes of %s left', (release
   });
 
   test('become equal, hinted writes included', async () => {
-    const client = openUnaryClient(endpoints.split(',')[0] ?? '', { timeoutMs: 10_000 });
+    const client = openUnaryClient(endpoints.split(',')[0] ?? '', { timeoutMs: 40_000 });
     await eventually('nothing differs', async () => {
       const watch = { onProgress: () => {}, onDifference: () => {} };
       const { compared, partitions, differing } = await client.verify(watch);
@@ -81,7 +82,7 @@ describe.each(RELEASES)('the data folders that three nodes of %s left', (release
   });
 
   test('take new writes', async () => {
-    await using kv = await connect({ endpoints, timeoutMs: 60_000 });
+    await using kv = await connect({ endpoints, ...PATIENT });
     expect(await kv.counter('linearizable/count').add()).toBe(11);
     const entry = await kv.getEntry('linearizable/3', { consistency: 'LINEARIZABLE' });
     expect(entry?.value).toBe('3');

@@ -6,7 +6,6 @@ import type * as Sdk from 'quorate';
 import { NO_FAULT_SETTINGS } from '../../src/wire/messages/reports.js';
 import { eventually } from '../support/eventually.js';
 import type { ProcessCluster } from '../support/process-cluster.js';
-import { askAs } from '../support/unary-calls.js';
 import { contentsOf } from './contents.js';
 import { createReleasedCluster } from './released-cluster.js';
 import { loadModule } from './releases.js';
@@ -101,8 +100,8 @@ async function endInTrouble(sdk: typeof Sdk, cluster: ProcessCluster): Promise<s
   for (let i = 0; i < 10; i++) await kv.put(`missed/${i}`, 'n3 was away');
   const contents = await contentsOf(cluster.endpoints.join());
   const cut = { ...NO_FAULT_SETTINGS, dropTo: ['n2'] };
-  await askAs('', cluster.node('n1').endpoint, (node) => node.setFaults(cut));
-  await askAs('', cluster.node('n1').endpoint, async (node) => {
+  await cluster.node('n1').ask((node) => node.setFaults(cut));
+  await cluster.node('n1').ask(async (node) => {
     const key = Buffer.from('given-up');
     const put = node.put(key, Buffer.from('maybe'), { consistency: 'LINEARIZABLE' });
     await put.then(

@@ -7,7 +7,6 @@ import { eventually } from '../support/eventually.js';
 import { kvctlOk } from '../support/kvctl.js';
 import { freePorts } from '../support/ports.js';
 import type { ProcessCluster } from '../support/process-cluster.js';
-import { askAs } from '../support/unary-calls.js';
 import { createReleasedCluster } from './released-cluster.js';
 import { kvctlOf } from './checkout.js';
 import { WireTap, type TappedStream } from './wire-tap.js';
@@ -38,9 +37,7 @@ export async function tapRelease(checkout: string, release: string): Promise<Tap
     // Anti-entropy finds the missed writes too.
     await cluster.node('n4').stop();
     for (let i = 0; i < 40; i++) {
-      await askAs('', cluster.node('n1').endpoint, (node) =>
-        node.put(Buffer.from(`owed/${i}`), Buffer.from('x')),
-      );
+      await cluster.node('n1').ask((node) => node.put(Buffer.from(`owed/${i}`), Buffer.from('x')));
     }
     await kvctlOk('bench --records 300 --operations 300 --prefix missed/', options);
     cluster.node('n4').launch();
@@ -60,9 +57,11 @@ export async function tapRelease(checkout: string, release: string): Promise<Tap
     rmSync(join(cluster.folder, 'n3'), { recursive: true });
     await setFaults(cluster, ['n1'], { dropTo: ['n2', 'n4'] });
     const givenUp = Array.from({ length: 20 }, (_, i) =>
-      askAs('', cluster.node('n1').endpoint, (node) =>
-        node.put(Buffer.from(`given-up/${i}`), Buffer.from('x'), { consistency: 'LINEARIZABLE' }),
-      ),
+      cluster
+        .node('n1')
+        .ask((node) =>
+          node.put(Buffer.from(`given-up/${i}`), Buffer.from('x'), { consistency: 'LINEARIZABLE' }),
+        ),
     );
     await Promise.allSettled(givenUp);
     cluster.node('n3').launch();
@@ -94,9 +93,7 @@ function setFaults(
   faults: Partial<FaultSettings>,
 ): Promise<unknown> {
   const all = { ...NO_FAULT_SETTINGS, ...faults };
-  return Promise.all(
-    ids.map((id) => askAs('', cluster.node(id).endpoint, (node) => node.setFaults(all))),
-  );
+  return Promise.all(ids.map((id) => cluster.node(id).ask((node) => node.setFaults(all))));
 }
 
 /** The programs find the SDK by the name of its package, so they have to lie in the checkout. */

@@ -1,4 +1,4 @@
-import { renameSync, writeFileSync } from 'node:fs';
+import { mkdirSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { loadConfig } from '../../cli/serve/config.js';
 import type { Settings } from '../../cli/settings.js';
@@ -55,6 +55,8 @@ export class InProcessNode {
       file: undefined,
       isTerminal: false,
     });
+    // The node measures the free space of this folder, but creates it only for LevelDB.
+    if (inMemory) mkdirSync(config.data, { recursive: true });
     const overrides = inMemory && {
       tempo: { ...config.tempo, gossipMs: IN_MEMORY_GOSSIP_MS },
       replaced: { clock: systemClock, opener: this.disk.opener(), faults: this.#faults },

@@ -1,6 +1,7 @@
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
+import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { KVCTL } from './kvctl.js';
 import { freePorts } from './ports.js';
@@ -13,7 +14,7 @@ export class NodeProcess {
   log = '';
   /** The script of `sh` that starts the node. It must end by running `exec "$@"`, or a variant. */
   script = 'exec "$@"';
-  /** The identity file with which `status` connects, if the node uses TLS. */
+  /** The identity file with which `ask` and `status` connect, if the node uses TLS. */
   clientIdentity = '';
   #child: ChildProcess | undefined;
 
@@ -31,6 +32,11 @@ export class NodeProcess {
     return this.#child.pid;
   }
 
+  /** Whether the process has exited. False again once `ended` or `stop` has returned. */
+  get hasExited(): boolean {
+    return (this.#child?.exitCode ?? this.#child?.signalCode ?? null) !== null;
+  }
+
   /** Starts the process, and does not wait for the node. */
   launch(script = this.script): void {
     const command = [process.execPath, this.program, 'serve', ...this.args];
@@ -43,15 +49,20 @@ export class NodeProcess {
     this.#child = child;
   }
 
+  /** Makes unary calls to the node, on a connection of their own. */
+  ask<T>(calls: (client: UnaryClient) => Promise<T>): Promise<T> {
+    return askAs(this.clientIdentity, this.endpoint, calls);
+  }
+
   status(): Promise<NodeStatusReport> {
-    return askAs(this.clientIdentity, this.endpoint, (client) => client.status());
+    return this.ask((client) => client.status());
   }
 
   /** Resolves with the exit code once the process has ended, or with null if a signal ended it. */
   async ended(): Promise<number | null> {
     const child = this.#child;
     if (child === undefined) return null;
-    if (child.exitCode === null && child.signalCode === null) await once(child, 'exit');
+    if (!this.hasExited) await once(child, 'exit');
     this.#child = undefined;
     return child.exitCode;
   }

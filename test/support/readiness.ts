@@ -1,10 +1,19 @@
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { eventually } from './eventually.js';
 
+/** The fields that both the Admin service and an embedded node report. */
+interface Status {
+  readonly state: string;
+  readonly reason: string;
+  readonly peers: readonly { readonly nodeId: string; readonly state: string }[];
+}
+
 /** A real node, in this process or in another. */
 export interface ObservedNode {
   readonly id: string;
-  status(): Promise<NodeStatusReport>;
+  status(): Promise<Status>;
+  /** A wait fails at once if the node's process has exited. */
+  readonly hasExited?: boolean;
   /** Shown if a wait fails. */
   readonly log?: string;
 }
@@ -33,14 +42,14 @@ export function untilState(
   return untilAll(nodes, (report) => (report.state === state ? undefined : describeState(report)));
 }
 
-function describeState({ state, reason }: NodeStatusReport): string {
+function describeState({ state, reason }: Status): string {
   return reason === '' ? `is ${state}` : `is ${state}: ${reason}`;
 }
 
 /** Polls until no node has a problem. Fails with the last problems, and the logs of those nodes. */
 async function untilAll(
   nodes: readonly ObservedNode[],
-  findProblem: (report: NodeStatusReport, node: ObservedNode) => string | undefined,
+  findProblem: (report: Status, node: ObservedNode) => string | undefined,
 ): Promise<void> {
   const check = async (node: ObservedNode): Promise<string[]> => {
     const problem = await node.status().then(
@@ -50,12 +59,12 @@ async function untilAll(
     return problem === undefined ? [] : [`${node.id} ${problem}\n${node.log ?? ''}`];
   };
   let problems: string[] = [];
-  try {
-    await eventually('the nodes are as expected', async () => {
-      problems = (await Promise.all(nodes.map(check))).flat();
-      return problems.length === 0;
-    });
-  } catch (cause) {
-    throw new Error(problems.join('\n'), { cause });
-  }
+  const isOver = async (): Promise<boolean> => {
+    const hasExited = nodes.some((node) => node.hasExited);
+    problems = (await Promise.all(nodes.map(check))).flat();
+    return problems.length === 0 || hasExited;
+  };
+  // After a timeout, the problems say more than its error.
+  await eventually('the nodes are as expected', isOver).catch(() => {});
+  if (problems.length > 0) throw new Error(problems.join('\n'));
 }

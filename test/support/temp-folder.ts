@@ -1,4 +1,4 @@
-import { mkdtempSync, realpathSync, rmSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, realpathSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
@@ -10,6 +10,7 @@ const folders = new Set<string>();
  */
 export function tempFolder(parent = tmpdir()): string {
   if (folders.size === 0) process.once('exit', removeTempFolders);
+  mkdirSync(parent, { recursive: true });
   const folder = realpathSync(mkdtempSync(join(parent, 'quorate-test-')));
   folders.add(folder);
   return folder;

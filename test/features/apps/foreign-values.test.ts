@@ -13,7 +13,7 @@ const at = sharedStore();
 const { bytesCodec, json, jsonCodec, KvError, SagaAbort } = own;
 
 // A second copy of the package. It lies beside the first, so that it finds the dependencies.
-const folder = tempFolder(join(ROOT, 'node_modules'));
+const folder = tempFolder(join(ROOT, 'node_modules/.cache'));
 for (const part of ['src', 'proto'])
   cpSync(built(part), join(folder, 'dist', part), { recursive: true });
 writeFileSync(join(folder, 'package.json'), '{ "type": "module" }');

@@ -5,23 +5,23 @@ import { kvctl, startKvctl } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
 test('ok-to-stop refuses during a one-way cut, and waits until it has healed', async () => {
-  await using stage = await InProcessCluster.start(3, { inMemory: true });
+  await using cluster = await InProcessCluster.start(3, { inMemory: true });
   const ask = (words: string) =>
-    kvctl(`cluster ok-to-stop --timeout 20s ${words}`, { endpoints: stage.endpoints });
+    kvctl(`cluster ok-to-stop --timeout 20s ${words}`, { endpoints: cluster.endpoints });
   expect((await ask('n9')).code).toBe(2);
   expect((await ask('n1 n2 --wait 1h')).code).toBe(4);
-  stage.node('n2').inject({ dropTo: ['n3'] });
+  cluster.node('n2').inject({ dropTo: ['n3'] });
   const refused = await ask('n1 --wait 100ms -o json');
   expect(refused.code).toBe(5);
   expect(JSON.parse(refused.stdout)).toMatchObject({ ok: false, answer: 'not-now', nodes: ['n1'] });
 
-  const words = `cluster ok-to-stop n1 --wait 1m --endpoints ${stage.endpoints.join()}`;
+  const words = `cluster ok-to-stop n1 --wait 1m --endpoints ${cluster.endpoints.join()}`;
   const waiting = startKvctl(words);
   onTestFinished(() => void waiting.child.kill());
   await eventually('it says why it waits', () =>
     waiting.output.stderr.includes('has no two-way connection'),
   );
-  stage.node('n2').inject({ dropTo: [] });
+  cluster.node('n2').inject({ dropTo: [] });
   expect((await waiting.ended).code).toBe(0);
 });
 

@@ -34,8 +34,8 @@ const DEFAULTS = { consistency: undefined, zone: undefined };
 let real: Look;
 
 beforeAll(async () => {
-  await using stage = await InProcessCluster.start(3, { inMemory: true });
-  real = await reportNodes(stage.settings);
+  await using cluster = await InProcessCluster.start(3, { inMemory: true });
+  real = await reportNodes(cluster.settings);
 });
 
 /** Nodes n1, n2, ... with one letter of `zones` each, and the edited status of a real node. */

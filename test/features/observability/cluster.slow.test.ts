@@ -26,17 +26,17 @@ import { settingsFor } from '../../support/unary-calls.js';
 import { startCollector } from './collector.js';
 
 let collector: Awaited<ReturnType<typeof startCollector>>;
-let stage: InProcessCluster;
+let cluster: InProcessCluster;
 let kv: Kv<string>;
 
 beforeAll(async () => {
   collector = await startCollector();
-  stage = await InProcessCluster.start(3, {
+  cluster = await InProcessCluster.start(3, {
     inMemory: true,
     flags: { 'otlp-endpoint': collector.url },
   });
   kv = await connect({
-    endpoints: stage.endpoints,
+    endpoints: cluster.endpoints,
     trace,
     consistency: 'ALL',
     timeoutMs: 30_000,
@@ -46,25 +46,25 @@ beforeAll(async () => {
 
 afterAll(async () => {
   await kv.close();
-  await stage[Symbol.asyncDispose]();
+  await cluster[Symbol.asyncDispose]();
   collector[Symbol.dispose]();
 });
 
-const run = (words: string) => kvctl(`--timeout 30s ${words}`, { endpoints: stage.endpoints });
+const run = (words: string) => kvctl(`--timeout 30s ${words}`, { endpoints: cluster.endpoints });
 const scrape = async () => (await askAll((node) => node.status())).map(metricsText).join('');
 const spansOf = async (id: string) =>
   (await askAll((node) => node.trace(id))).flatMap(({ spans }) => spans);
 const exported = () => collector.posts.map(({ body }) => body).join('');
 
 async function askAll<T>(ask: (node: UnaryClient) => Promise<T>): Promise<T[]> {
-  const { answers } = await askEach(stage.settings, await reportNodes(stage.settings), ask);
+  const { answers } = await askEach(cluster.settings, await reportNodes(cluster.settings), ask);
   return [...answers.values()];
 }
 
 test('trace and slow lead to the replica whose sync a put waited for', async () => {
-  stage.node('n3').disk.syncMs = 400;
+  cluster.node('n3').disk.syncMs = 400;
   const { code, stderr } = await run('trace put k v --consistency ALL --all-spans');
-  stage.node('n3').disk.syncMs = 0;
+  cluster.node('n3').disk.syncMs = 0;
   expect(code).toBe(0);
   expect(Number(/sync +n3 +([\d.]+) ms/.exec(stderr)?.[1])).toBeGreaterThan(300);
   const id = /trace (\w{32})/.exec(stderr)?.[1];
@@ -104,7 +104,7 @@ test("requests join the application's trace, whose spans have neither keys nor v
 });
 
 test('a unary call is traced by its metadata', async () => {
-  const client = new Client(stage.endpoints[0] as string, credentials.createInsecure());
+  const client = new Client(cluster.endpoints[0] as string, credentials.createInsecure());
   onTestFinished(() => client.close());
   const metadata = new Metadata();
   metadata.set('traceparent', `00-${'a'.repeat(32)}-${'b'.repeat(16)}-01`);
@@ -159,7 +159,7 @@ test.each<[string, Change]>([
     }),
   ],
 ])('doctor finds in a changed status: %s', async (sentence, change) => {
-  const look = await reportNodes(stage.settings);
+  const look = await reportNodes(cluster.settings);
   const nodes = look.nodes.map((node) => {
     const report = node.report as NodeStatusReport;
     const changed = node.id === 'n1' ? change(report.load as LoadStatus) : {};
@@ -170,7 +170,7 @@ test.each<[string, Change]>([
 });
 
 test('doctor names the memory that would index all keys, if the node reads its disk', async () => {
-  const look = await reportNodes(stage.settings);
+  const look = await reportNodes(cluster.settings);
   const adviceAt = (records: number, reads: number) => {
     const nodes = look.nodes.slice(0, 1).map((node) => {
       const before = node.report as NodeStatusReport;
@@ -187,7 +187,7 @@ test('doctor names the memory that would index all keys, if the node reads its d
 });
 
 test('doctor names a node that is over its memory setting', async () => {
-  const look = await reportNodes(stage.settings);
+  const look = await reportNodes(cluster.settings);
   const namedAt = (excessBytes: number) => {
     const nodes = look.nodes.slice(0, 1).map((node) => {
       const report = node.report as NodeStatusReport;
@@ -200,7 +200,7 @@ test('doctor names a node that is over its memory setting', async () => {
 });
 
 test('a node among 100 has fewer than 2,000 series', async () => {
-  const report = await stage.node('n1').status();
+  const report = await cluster.node('n1').status();
   const series = metricsText(report)
     .split('\n')
     .filter((line) => /^\w/.test(line));
@@ -209,14 +209,14 @@ test('a node among 100 has fewer than 2,000 series', async () => {
 });
 
 test('doctor works for a reader, who may not probe, and names a certificate that ends', async () => {
-  await using cluster = await InProcessCluster.start(1, { tls: true, flags: { replication: 1 } });
-  const identity = new IdentitySource(await cluster.ca.identity('reader', 'cron', days(-90, 2)));
-  const settings = { ...settingsFor(cluster.endpoints), identity };
+  await using secure = await InProcessCluster.start(1, { tls: true, flags: { replication: 1 } });
+  const identity = new IdentitySource(await secure.ca.identity('reader', 'cron', days(-90, 2)));
+  const settings = { ...settingsFor(secure.endpoints), identity };
   const { notes, findings } = await diagnose(settings);
   expect(notes.join()).toContain('need the role admin');
   expect(findings.map(({ trouble }) => trouble)).toContain('certificate-ends');
   // The node has read the access record by now.
-  expect((await cluster.node().status()).load?.requests.filter(({ count }) => count > 0)).toEqual(
+  expect((await secure.node().status()).load?.requests.filter(({ count }) => count > 0)).toEqual(
     [],
   );
   await expect(diagnose(settings, true)).rejects.toMatchObject({ code: 'FORBIDDEN' });

@@ -2,6 +2,7 @@ import type { Browser, Page } from 'playwright-core';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from 'vitest';
 import type { Copies } from '../../../cli/ui/api.js';
 import { bytesCodec, connect, type Kv } from '../../../src/index.js';
+import { PATIENT } from '../../support/patient.js';
 import { cleanUp, endpointOf, folder, layout, succeed } from '../integration/cluster-script.js';
 import { launchBrowser, openPage, press, runConsole, shows, type OpenPage } from './browser.js';
 
@@ -17,7 +18,12 @@ beforeAll(async () => {
   expect(await succeed('up', '--base-port', `${layout.basePort}`)).toMatch(/in a browser: .* ui$/m);
   served = await runConsole('dist/cluster/main.js', 'ui', '--state-dir', folder);
   browser = await launchBrowser();
-  kv = await connect({ endpoints: endpointOf('n1'), codec: bytesCodec, consistency: 'ALL' });
+  kv = await connect({
+    endpoints: endpointOf('n1'),
+    codec: bytesCodec,
+    consistency: 'ALL',
+    ...PATIENT,
+  });
 });
 
 afterAll(async () => {

@@ -12,6 +12,7 @@ import {
   type LocalLayout,
 } from '../../../cluster/state/layout.js';
 import { existingState, type Workplace } from '../../../cluster/state/workplace.js';
+import { KVCTL } from '../../support/kvctl.js';
 import { faultsOf, prepareDisks, type ChaosCluster, type ClusterWish } from './cluster.js';
 import { DISK_FAULTS, NODE_FAULTS } from './faults.js';
 
@@ -27,7 +28,7 @@ export interface LocalCluster extends ChaosCluster {
  * Three nodes on 127.0.0.1, started and disturbed by the cluster script. `kvctl`: the `kvctl.js` with
  * which they begin. Default: that of this release.
  */
-export async function startLocalCluster(wish: ClusterWish, kvctl?: string): Promise<LocalCluster> {
+export async function startLocalCluster(wish: ClusterWish, kvctl = KVCTL): Promise<LocalCluster> {
   const { folder, maxSkewMs, tls } = wish;
   const stateFolder =
     folder === undefined ? mkdtempSync(join(tmpdir(), 'quorate-chaos-')) : resolve(folder);
@@ -35,7 +36,13 @@ export async function startLocalCluster(wish: ClusterWish, kvctl?: string): Prom
     ...(await freeLayout()),
     identities: tls ? identitiesFolder(stateFolder) : undefined,
   };
-  const at = { stateFolder, shownFolder: stateFolder, script: 'npm run cluster --', say: () => {} };
+  const at = {
+    stateFolder,
+    shownFolder: stateFolder,
+    script: 'npm run cluster --',
+    say: () => {},
+    kvctl: KVCTL,
+  };
   const members = placesOf(layout);
   const ids = members.map(({ id }) => id);
   const endpoints = members.map(({ endpoint }) => endpoint);

@@ -164,6 +164,7 @@ test('a running node that reads a hidden record refuses it, until it has mended 
     await kv.put(key, value);
     await kv.put('later', randomBytes(10_000));
     await kv.put('other', randomBytes(10_000));
+    // A restart turns the logs into tables.
     await cluster.restart();
   }
   // A scan ends after the walk that fills the index has begun, and a store this small is one step of it.
@@ -186,6 +187,7 @@ test('if all replicas have lost their manifests at once, a trusted node takes it
   const node = cluster.node();
   await using kv = await connectTo(cluster);
   await fill(kv, 'key/', 500, 1_000);
+  // A restart turns the logs into tables.
   await cluster.restart();
   for (const each of cluster.nodes) await each.stop();
   for (const disk of cluster.disks) {

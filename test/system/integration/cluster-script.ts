@@ -9,7 +9,7 @@ import { tempFolder } from '../../support/temp-folder.js';
 // that imports this has a cluster of its own.
 
 export const folder = tempFolder();
-export const layout: LocalLayout = { nodeCount: 3, basePort: await freePorts(3) };
+export const layout: LocalLayout = { nodeCount: 3, basePort: await freeBasePort(3) };
 
 export async function cleanUp(): Promise<void> {
   await script('wipe', '--yes');
@@ -73,7 +73,7 @@ export async function withClient<T>(
   }
 }
 
-async function freePorts(count: number): Promise<number> {
+async function freeBasePort(count: number): Promise<number> {
   for (let basePort = 17_101; basePort < 18_000; basePort += count) {
     const places = placesOf({ nodeCount: count, basePort });
     if ((await findTakenPort(places)) === undefined) return basePort;

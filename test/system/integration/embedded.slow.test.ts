@@ -17,11 +17,11 @@ import { connect } from '../../../src/index.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { kvctl, startKvctl } from '../../support/kvctl.js';
 import { builtUrl } from '../../support/paths.js';
+import { PATIENT } from '../../support/patient.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 const folder = tempFolder();
-const PATIENT = { timeoutMs: 40_000, connectTimeoutMs: 40_000 };
 
 test('three embedded nodes are a cluster, and a stopped one frees its port and folder', async () => {
   const members = (await freePorts(3)).map((port, i) => `n${i + 1}=127.0.0.1:${port}`);

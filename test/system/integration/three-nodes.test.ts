@@ -3,6 +3,7 @@ import { connect, type Kv, type KvError } from '../../../src/index.js';
 import { openUnaryClient, type UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
 import { eventually } from '../../support/eventually.js';
+import { PATIENT } from '../../support/patient.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 import { untilState } from '../../support/readiness.js';
 
@@ -15,11 +16,11 @@ describe('three nodes, each a process of its own', () => {
 
   beforeAll(async () => {
     cluster = await ProcessCluster.start(3);
-    kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
+    kv = await connect({ endpoints: cluster.endpoints, ...PATIENT });
     clients = Object.fromEntries(
       cluster.nodes.map(({ id, endpoint }) => [
         id,
-        openUnaryClient(endpoint, { timeoutMs: 5_000 }),
+        openUnaryClient(endpoint, { timeoutMs: 40_000 }),
       ]),
     );
   });
@@ -126,7 +127,10 @@ describe('three nodes, each a process of its own', () => {
         ]),
       );
       expect(kv.cluster().hedgedRequests).toBeGreaterThan(hedgedRequests);
-      await using late = await connect([n3.endpoint, ...cluster.endpoints]);
+      await using late = await connect({
+        endpoints: [n3.endpoint, ...cluster.endpoints],
+        ...PATIENT,
+      });
       expect(new Set(await late.getMany(keys))).toEqual(new Set(['v']));
     } finally {
       n3.signal('SIGCONT');

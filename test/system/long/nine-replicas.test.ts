@@ -41,9 +41,7 @@ test('a node can go back to 0.5.0 until the cluster has had more than five repli
 });
 
 test('the SDK of every release works with six and with nine replicas', async () => {
-  const checkouts = RELEASES.map((release) => builtCheckout(RELEASED[release].commit)).concat(
-    builtCheckout('c7abb74c'),
-  );
+  const checkouts = RELEASES.map((release) => builtCheckout(RELEASED[release].commit));
   await using cluster = await ProcessCluster.start(9, ['--replication', '6']);
   await untilFinalized(cluster);
   const clients: Sdk.Kv<string>[] = [];

@@ -1,6 +1,5 @@
 import type { ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
-import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterEach, beforeEach, expect, test, vi, type MockInstance } from 'vitest';
 import { connect, type ConnectOptions } from '../../../src/index.js';
@@ -21,7 +20,6 @@ beforeEach(() => {
 
 afterEach(async () => {
   await Promise.all([...running].map((child) => stop(child, 'SIGKILL')));
-  rmSync(folder, { recursive: true, force: true });
   warn.mockRestore();
 });
 

@@ -146,14 +146,14 @@ test.each<Scene>([
     ['NodeDown'],
   ],
 ])('doctor and the alerts report %s', async (_, provoke, found, alerts) => {
-  await using stage = await InProcessCluster.start(3, { inMemory: true });
-  const settings = settingsFor(stage.endpoints.slice(0, 1));
-  await put(stage);
-  await provoke(stage.node('n2'), stage.node('n3'));
-  repeat((count) => put(stage, Buffer.from(`k${count}`)));
+  await using cluster = await InProcessCluster.start(3, { inMemory: true });
+  const settings = settingsFor(cluster.endpoints.slice(0, 1));
+  await put(cluster);
+  await provoke(cluster.node('n2'), cluster.node('n3'));
+  repeat((count) => put(cluster, Buffer.from(`k${count}`)));
   await doctorNames(settings, ...found);
   const first = await reportNodes(settings);
-  await Promise.allSettled([put(stage)]);
+  await Promise.allSettled([put(cluster)]);
   const allowed = [...alerts, ...BY_TIMING].join('|');
   const queries = [
     ...alerts.map(firing),
@@ -164,36 +164,38 @@ test.each<Scene>([
 });
 
 test('slow explains an untraced put by its commit, and promtool accepts the metrics', async () => {
-  await using stage = await InProcessCluster.start(3, { inMemory: true });
-  await using kv = await connect({ endpoints: stage.endpoints, timeoutMs: 30_000 });
-  stage.node('n3').disk.syncMs = 1_000;
+  await using cluster = await InProcessCluster.start(3, { inMemory: true });
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
+  cluster.node('n3').disk.syncMs = 1_000;
   await kv.put('k', 'v', { consistency: 'ALL' });
-  stage.node('n3').disk.syncMs = 0;
-  const { rows } = await readSlow(stage.settings, await reportNodes(stage.settings), { limit: 1 });
+  cluster.node('n3').disk.syncMs = 0;
+  const { rows } = await readSlow(cluster.settings, await reportNodes(cluster.settings), {
+    limit: 1,
+  });
   expect(rows).toMatchObject([{ waitedFor: ['n3'] }]);
   // A put that waits so long is hedged, and its attempts may share the commit.
   expect(rows[0]?.commit?.writes).toBeGreaterThan(0);
   expect(rows[0]?.events.map(({ event }) => event)).toContain('disk.slow');
-  const text = metricsText(await stage.node('n3').status());
+  const text = metricsText(await cluster.node('n3').status());
   expect(await promtool(['check', 'metrics'], text)).toBe('');
 });
 
 test('doctor names a hot key, and a client that overloads a node', async () => {
-  await using stage = await InProcessCluster.start(3, { inMemory: true });
+  await using cluster = await InProcessCluster.start(3, { inMemory: true });
   const closing = new AbortController();
   const options = { signal: closing.signal, consistency: 'ONE', timeoutMs: 60_000 } as const;
-  for (const node of stage.nodes) node.disk.syncMs = 1_000;
+  for (const node of cluster.nodes) node.disk.syncMs = 1_000;
   for (let client = 0; client < 12; client++) {
-    const kv = await connect({ endpoints: stage.endpoints });
+    const kv = await connect({ endpoints: cluster.endpoints });
     onTestFinished(() => kv.close());
     repeat(() =>
       Promise.allSettled(Array.from({ length: 1_000 }, () => kv.put('k', 'v', options))),
     );
   }
-  await doctorNames(stage.settings, 'requests are for k', 'has the most requests in flight')
-    .then(() => alertFires(stage.settings, 'Overloaded'))
+  await doctorNames(cluster.settings, 'requests are for k', 'has the most requests in flight')
+    .then(() => alertFires(cluster.settings, 'Overloaded'))
     .finally(() => closing.abort());
-  for (const node of stage.nodes) node.disk.syncMs = 0;
+  for (const node of cluster.nodes) node.disk.syncMs = 0;
 });
 
 test('doctor names a process that hangs, its pause afterwards, and a lack of file handles', async () => {

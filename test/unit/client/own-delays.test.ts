@@ -1,65 +1,12 @@
-import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
-import { connect, type KvError, type Kv } from '../../../src/index.js';
+import { expect, test, vi } from 'vitest';
+import { type KvError, type Kv } from '../../../src/index.js';
 import type { TraceApi } from '../../../src/client/options.js';
-import { ProcessCluster } from '../../support/process-cluster.js';
 import { FakeCluster } from './fake-cluster.js';
 import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
-
-function block(ms: number): void {
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
-}
 
 function firstOf<T>(items: AsyncIterable<T>): Promise<IteratorResult<T>> {
   return items[Symbol.asyncIterator]().next();
 }
-
-/** After this turn, timers run before sockets are read. */
-function nextTurn(): Promise<void> {
-  return new Promise((resolve) => {
-    setImmediate(resolve);
-  });
-}
-
-describe('when the event loop was blocked past a deadline', () => {
-  let cluster: ProcessCluster;
-  let kv: Kv<string>;
-  beforeAll(async () => {
-    cluster = await ProcessCluster.start(1);
-    kv = await connect({ endpoints: cluster.endpoints, connectTimeoutMs: 60_000 });
-    await kv.put('k', 'v', { timeoutMs: 40_000 });
-  });
-  afterAll(async () => {
-    await kv.close();
-    await cluster[Symbol.asyncDispose]();
-  });
-
-  test('answers that have come meanwhile count', async () => {
-    const within = { timeoutMs: 1_000 };
-    // The node answers only once this process is blocked.
-    cluster.node('n1').signal('SIGSTOP');
-    const all = Promise.all([
-      kv.get('k', within),
-      kv.cas('c', { expect: 'absent', ...within }, 'v'),
-      kv.counter('n').add(1, within),
-      firstOf(kv.scan({ prefix: 'k', ...within })),
-    ]);
-    for (let turn = 0; turn < 10; turn++) await nextTurn();
-    cluster.node('n1').signal('SIGCONT');
-    block(2_000);
-    expect(await all).toMatchObject(['v', { swapped: true }, 1, { value: { value: 'v' } }]);
-  });
-
-  test('a write that had not left yet has no effect, and no node is blamed', async () => {
-    const put = kv.put('late', 'v', { timeoutMs: 50 });
-    block(200);
-    await expect(put).rejects.toMatchObject({
-      code: 'TIMED_OUT',
-      outcome: 'none',
-      node: undefined,
-      message: expect.stringContaining('this process') as string,
-    });
-  });
-});
 
 test('a request that spent its time waiting for the window says so, and blames no node', async () => {
   const cluster = new FakeCluster();

@@ -20,6 +20,9 @@ import {
 } from '../../../src/core/records/version.js';
 import { answeredIn } from './answered-in.js';
 import { LAW } from './arbitraries.js';
+import { allowSlowTests } from './slow-tests.js';
+
+allowSlowTests();
 
 const at = (wallMs: number): Version => ({ wallMs, logical: 1, writerHi: 2 ** 31, writerLo: 7 });
 const FLOOR = at(0);

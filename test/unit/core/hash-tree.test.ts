@@ -12,6 +12,9 @@ import {
 import { addPartition, emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { HEADER_BYTES } from '../../../src/core/records/record.js';
+import { allowSlowTests } from './slow-tests.js';
+
+allowSlowTests();
 
 const header = fc.uint8Array({ minLength: HEADER_BYTES, maxLength: HEADER_BYTES });
 const segment = fc.nat(SEGMENTS - 1);

@@ -3,6 +3,9 @@ import { describe, expect, test } from 'vitest';
 import xxhash from 'xxhash-wasm';
 import { mem } from '../../../src/core/generated/xxhash.js';
 import { hash32, matchesHash64, writeHash64 } from '../../../src/core/records/hash.js';
+import { allowSlowTests } from './slow-tests.js';
+
+allowSlowTests();
 
 // From the authors of xxHash: the specification at
 // https://github.com/Cyan4973/xxHash/blob/dev/doc/xxhash_spec.md and its sanity tests.

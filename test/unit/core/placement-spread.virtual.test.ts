@@ -1,6 +1,9 @@
 import { readFileSync } from 'node:fs';
 import { expect, test } from 'vitest';
 import { createPlacement, PARTITIONS } from '../../../src/core/cluster/placement.js';
+import { allowSlowTests } from './slow-tests.js';
+
+allowSlowTests();
 
 const REPLICAS = 3;
 const CLUSTERS = 100;

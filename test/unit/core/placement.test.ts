@@ -10,6 +10,9 @@ import {
 } from '../../../src/core/cluster/placement.js';
 import { LAW } from './arbitraries.js';
 import { expectGolden } from './golden.js';
+import { allowSlowTests } from './slow-tests.js';
+
+allowSlowTests();
 
 const RUNS = { ...LAW, numRuns: 40 };
 

@@ -3,6 +3,9 @@ import { describe, expect, test } from 'vitest';
 import { ReadTally, type ReadStep } from '../../../src/core/quorums/read-tally.js';
 import { compareRecords, encodeRecord, headerOf } from '../../../src/core/records/record.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
+import { allowSlowTests } from './slow-tests.js';
+
+allowSlowTests();
 
 const KEY = Buffer.from('k');
 const NONE = new Uint8Array(0);

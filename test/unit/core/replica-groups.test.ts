@@ -9,6 +9,9 @@ import {
   witnessesNeeded,
   type ReplicaGroup,
 } from '../../../src/core/cluster/replica-groups.js';
+import { allowSlowTests } from './slow-tests.js';
+
+allowSlowTests();
 
 const clusters = fc
   .record({

@@ -6,6 +6,9 @@ import { PARTITIONS, partitionOf } from '../../../src/core/cluster/placement.js'
 import { compareRecords, encodeRecord, headerOf } from '../../../src/core/records/record.js';
 import { mergePages, type MergePage } from '../../../src/core/scans/scan-merge.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
+import { allowSlowTests } from './slow-tests.js';
+
+allowSlowTests();
 
 const KEYS = Array.from({ length: 12 }, (_, i) => Buffer.from(`key-${String(i).padStart(2, '0')}`));
 

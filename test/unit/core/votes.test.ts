@@ -10,6 +10,9 @@ import {
 } from '../../../src/core/cluster/votes.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
 import { witnessesNeeded } from '../../../src/core/cluster/replica-groups.js';
+import { allowSlowTests } from './slow-tests.js';
+
+allowSlowTests();
 
 interface Voter {
   votes: IdentityVotes;

@@ -13,11 +13,12 @@ import { IDENTITY_KEY, INCARNATION_KEY } from '../../../src/replica/store/meta.j
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { damageBlock, newestBlockOf, spoil } from '../../support/damaged-block.js';
 import { eventually } from '../../support/eventually.js';
+import { PATIENT } from '../../support/patient.js';
 import { freePorts } from '../../support/ports.js';
+import { untilReady } from '../../support/readiness.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-const PATIENT = { timeoutMs: 40_000, connectTimeoutMs: 40_000 };
 const KEYS = Array.from({ length: 240 }, (_, i) => `key/${String(i).padStart(3, '0')}`);
 const random = seededRandom(5);
 
@@ -182,11 +183,7 @@ test('three nodes with a bad block each serve every key at once, and repair them
       ids.map((node) => startNode({ node, members, data: join(root, node) })),
     );
     // A node is ready with a majority, but a key that is damaged on one replica needs both others.
-    for (const node of nodes)
-      await eventually(`${node.endpoint} serves and has met both others`, async () => {
-        const { state, peers } = await node.status();
-        return state === 'serving' && peers.every((peer) => peer.state === 'connected');
-      });
+    await untilReady(nodes.map((node, i) => ({ id: `n${i + 1}`, status: () => node.status() })));
   };
   const truth: Truth = new Map();
   for (const round of [0, 1]) {

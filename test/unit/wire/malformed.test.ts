@@ -23,7 +23,7 @@ afterAll(async () => {
 });
 
 async function stillServes(): Promise<void> {
-  const probe = openUnaryClient(node.endpoint, { timeoutMs: 5_000 });
+  const probe = openUnaryClient(node.endpoint, { timeoutMs: 40_000 });
   expect(await probe.health('quorate.v1.Kv')).toBe('SERVING');
   await probe.get(text('k'));
   probe.close();

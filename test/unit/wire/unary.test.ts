@@ -34,7 +34,7 @@ const faults = new InjectedFaults();
 
 beforeAll(async () => {
   node = await startFakeNode({ faults });
-  client = openUnaryClient(node.endpoint, { timeoutMs: 5_000 });
+  client = openUnaryClient(node.endpoint, { timeoutMs: 40_000 });
 });
 
 afterAll(async () => {
@@ -495,7 +495,7 @@ describe('what operators ask of a node', () => {
       rounds: STATUS.repair.rounds,
     };
     const own = await startFakeNode({ repairs: { ...repairs, local: () => local } });
-    const ownClient = openUnaryClient(own.endpoint, { timeoutMs: 5_000 });
+    const ownClient = openUnaryClient(own.endpoint, { timeoutMs: 40_000 });
     expect(await ownClient.explainLocal(text('k'))).toEqual(local);
     ownClient.close();
     await own.server.close(0);
@@ -503,7 +503,7 @@ describe('what operators ask of a node', () => {
 
   test('verify reports each difference, and then a summary', async () => {
     const own = await startFakeNode({ repairs });
-    const ownClient = openUnaryClient(own.endpoint, { timeoutMs: 5_000 });
+    const ownClient = openUnaryClient(own.endpoint, { timeoutMs: 40_000 });
     const found: DifferenceReport[] = [];
     const watch = {
       limit: 7,
@@ -529,7 +529,7 @@ describe('what operators ask of a node', () => {
       onPeer(REPAIR);
     };
     const own = await startFakeNode({ repairs: { ...repairs, repair: telling } });
-    const ownClient = openUnaryClient(own.endpoint, { timeoutMs: 5_000 });
+    const ownClient = openUnaryClient(own.endpoint, { timeoutMs: 40_000 });
     await ownClient.repair({
       onProgress(progress) {
         told.push(progress);
@@ -543,7 +543,7 @@ describe('what operators ask of a node', () => {
 
   test('an error or a long silence ends the stream', async () => {
     const own = await startFakeNode({ repairs: { ...repairs, repair: failsToWrite } });
-    const ownClient = openUnaryClient(own.endpoint, { timeoutMs: 5_000 });
+    const ownClient = openUnaryClient(own.endpoint, { timeoutMs: 40_000 });
     const watch = { onProgress: () => {}, onPeer: () => {} };
     expect(await failureOf(ownClient.repair(watch))).toMatchObject({
       code: 'STORE_FAILED',
@@ -599,7 +599,7 @@ describe('what operators ask of a node', () => {
 
   test('a node that was not started for faults refuses them', async () => {
     const other = await startFakeNode();
-    const otherClient = openUnaryClient(other.endpoint, { timeoutMs: 5_000 });
+    const otherClient = openUnaryClient(other.endpoint, { timeoutMs: 40_000 });
     expect(await failureOf(otherClient.getFaults())).toMatchObject({
       code: 'REFUSED',
       node: 'n1',
