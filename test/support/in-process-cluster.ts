@@ -4,6 +4,7 @@ import { loadConfig } from '../../cli/serve/config.js';
 import type { Settings } from '../../cli/settings.js';
 import { systemClock } from '../../src/io/ports/clock.js';
 import { runNode, type RunningNode } from '../../src/node/run-node.js';
+import type { SettingName } from '../../src/node/settings.js';
 import { InjectedFaults } from '../../src/wire/links/link-faults.js';
 import type { FaultSettings, NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { CONNECTION_LIMITS, type ConnectionLimits } from '../../src/wire/tls/connection-limits.js';
@@ -15,12 +16,12 @@ import { removeTempFolder, tempFolder } from './temp-folder.js';
 import { settingsFor } from './unary-calls.js';
 
 /** Flags of `kvctl serve`, by their names without the leading dashes. */
-type Flags = Readonly<Record<string, unknown>>;
+type Flags = Readonly<Partial<Record<SettingName, unknown>>>;
 
 interface ClusterOptions {
   /** Gives each node an identity file from the cluster's `ca`. */
   readonly tls?: boolean;
-  /** Replaces LevelDB with each node's `disk`, allows `inject`, and gossips and stops sooner. */
+  /** Replaces LevelDB with each node's `disk`, and allows `inject`. Nodes are small and quick. */
   readonly inMemory?: boolean;
   readonly limits?: Partial<ConnectionLimits>;
   /** For the first start of each node. Later starts take their own. */
@@ -59,6 +60,7 @@ export class InProcessNode {
     if (inMemory) mkdirSync(config.data, { recursive: true });
     const overrides = inMemory && {
       tempo: { ...config.tempo, gossipMs: IN_MEMORY_GOSSIP_MS },
+      memory: undefined,
       replaced: { clock: systemClock, opener: this.disk.opener(), faults: this.#faults },
     };
     const write = (fields: object, message: string): void =>

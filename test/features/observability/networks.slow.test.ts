@@ -175,7 +175,7 @@ test('doctor finds nothing in three regions, even if one direction takes all the
   await Promise.all(cluster.nodes.map((node) => node.stop()));
   for (const [at, node] of cluster.nodes.entries()) {
     const port = ports[at] as number;
-    await node.start({ ...SAFE, listen: { host: '127.0.0.1', port } });
+    await node.start({ ...SAFE, listen: `127.0.0.1:${port}` });
     const memberPort = Number(cluster.endpoints[at]?.split(':')[1]);
     const proxy = await TcpProxy.start([`127.0.0.1:${port}`], memberPort);
     proxy[at === 0 ? 'requestDelayMs' : 'responseDelayMs'] = 300;
