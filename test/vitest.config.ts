@@ -11,6 +11,8 @@ import { ROOT } from './support/paths.js';
 const LONG = ['system/long/**/*'];
 /** Slow, but independent of the machine's speed: they use virtual time, or no time at all. */
 const VIRTUAL = ['**/*.virtual'];
+/** The virtual tests that run so many seeds that the CI gate has no time for them. */
+const SWEEPS = ['sim/{copies,defects,expired-values}.virtual'];
 /** Slow because they wait for real processes, sockets or disks. */
 const SLOW = ['**/*.slow'];
 /** They need Chromium on the PATH. */
@@ -21,7 +23,7 @@ const DISK = ['system/disk/**/*'];
 const HOSTS = ['system/hosts/**/*'];
 /** They need Linux, root, and the programs that system/kubernetes/README.md names. */
 const KUBERNETES = ['system/kubernetes/**/*'];
-const FEATURES = ['features/**/*'];
+const FEATURES = ['features/**/*', 'released/folders'];
 const PROCESSES = ['system/integration/**/*'];
 const FAST = [
   'unit/{core,coordinator,client,replica,cli,cluster}/**/*',
@@ -62,6 +64,8 @@ export function project(
       testTimeout: 300_000,
       hookTimeout: 300_000,
       expect: { poll: { timeout: 120_000 } },
+      // The projects and the stages of CI share the transformed modules.
+      experimental: { fsModuleCache: true },
       execArgv: ['--max-semi-space-size=64'],
       // Node.js loads compiled code itself, be it of this build or of an earlier release.
       server: { deps: { external: [/\/dist\/.*\.js$/] } },
@@ -92,10 +96,16 @@ export default defineConfig({
     },
     projects: [
       project('fast', [FAST, VIRTUAL, SLOW], { isolate: false }),
-      project('medium', [['**/*'], FAST, PROCESSES, FEATURES, VIRTUAL, SLOW, ...OWN_COMMAND], { isolate: false }),
+      project('medium', [['**/*'], FAST, PROCESSES, FEATURES, VIRTUAL, SLOW, ...OWN_COMMAND], {
+        isolate: false,
+      }),
       project('processes', [PROCESSES, VIRTUAL, SLOW], {}),
       project('features', [FEATURES, VIRTUAL, SLOW], { isolate: false }),
-      project('virtual', [VIRTUAL, ...OWN_COMMAND], { ...MINUTES, sequence: { groupOrder: 1 } }),
+      project('virtual', [VIRTUAL, SWEEPS, ...OWN_COMMAND], {
+        ...MINUTES,
+        sequence: { groupOrder: 1 },
+      }),
+      project('sweeps', [SWEEPS], { ...MINUTES, sequence: { groupOrder: 1 } }),
       project('slow', [SLOW, ...OWN_COMMAND], { ...MINUTES, sequence: { groupOrder: 2 } }),
       project('long', [LONG], { ...MINUTES, maxWorkers: 1, sequence: { groupOrder: 3 } }),
       project('browser', [BROWSER], { maxWorkers: 1, sequence: { groupOrder: 4 } }),
