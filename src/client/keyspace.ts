@@ -501,7 +501,7 @@ export class Keyspace<V> implements Kv<V> {
     const { read, write } = this.#profile;
     const profile = { read: { ...read, isOfLock: true }, write: { ...write, isOfLock: true } };
     const kv = new Keyspace(this.#connection, this.#prefix, leaseCodec, profile);
-    return new Leases(kv[FOR_STEPS](), this.#connection);
+    return new Leases(kv[FOR_STEPS](), this.#connection, write.timeoutMs);
   }
 
   #get<R>(

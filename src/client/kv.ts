@@ -164,7 +164,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
 
   /**
    * Acquires a lock if it is free, or returns undefined if it is taken. Rejects if the cluster
-   * cannot determine the lock's state.
+   * cannot determine the lock's state within the Kv's `timeoutMs`.
    */
   tryLock(name: string, options?: Omit<LockOptions, 'waitMs'>): Promise<Lock | undefined>;
   /**

@@ -16,6 +16,8 @@ export interface LeaseTerms {
   readonly ttlMs: number;
   /** Infinity for no limit. */
   readonly waitMs: number;
+  /** The time that a request to take the lease gets even if `waitMs` has elapsed. */
+  readonly minRequestMs?: number;
   /** How long this connection may keep retaking the lease before others get a chance. */
   readonly turnMs: number;
   readonly signal: AbortSignal | undefined;

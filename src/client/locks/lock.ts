@@ -27,6 +27,8 @@ export class Leases {
   constructor(
     private readonly kv: LeaseKv,
     private readonly connection: Connection,
+    /** The Kv's timeout for a request. */
+    private readonly timeoutMs: number,
   ) {}
 
   async lock(name: string, options: LockOptions): Promise<Lock> {
@@ -35,8 +37,10 @@ export class Leases {
   }
 
   async tryLock(name: string, options: LockOptions): Promise<Lock | undefined> {
+    const terms = termsOf('lock', name, { ...options, signal: options.signal, waitMs: 0 });
     try {
-      return await this.lock(name, { ...options, signal: options.signal, waitMs: 0 });
+      const trying = { ...terms, minRequestMs: this.timeoutMs };
+      return new HeldLock(name, await takeLease(this.kv, this.connection, trying));
     } catch (error) {
       if (error instanceof HeldByOthers) return undefined;
       throw error;

@@ -159,12 +159,12 @@ class Attempt {
 
   /** Takes the lease; undefined if others hold it. */
   async #take(first: Expect<LeaseRecord>): Promise<Lease | undefined> {
-    const { key, ttlMs } = this.terms;
+    const { key, ttlMs, minRequestMs = MIN_TAKE_MS } = this.terms;
     let expect: Expect<LeaseRecord> | undefined = first;
     while (expect !== undefined) {
       const sentAtMs = this.connection.nowMs();
       const confirmedAtMs = this.connection.sleepClock.nowMs();
-      const options = { ...this.#within(MIN_TAKE_MS), ...lifetimeOf(this.#record), expect };
+      const options = { ...this.#within(minRequestMs), ...lifetimeOf(this.#record), expect };
       const result = await this.kv.cas(key, options, this.#record).catch((error: unknown) => {
         if (error instanceof KvError)
           this.#unknownRequestId = error.requestId ?? this.#unknownRequestId;

@@ -21,6 +21,19 @@ async function timed<T>(cluster: FakeCluster, promise: Promise<T>) {
 }
 
 describe('a lock', () => {
+  test("is tried for the Kv's timeout, so a slow cluster does not fail tryLock", async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect({ timeoutMs: 3_000 });
+    allNodes(cluster, { kind: 'serve', delayMs: 800 });
+    expect(await resultUnderTime(cluster, kv.tryLock('jobs'))).toHaveProperty('held', true);
+    expect(await resultUnderTime(cluster, kv.tryLock('jobs'))).toBeUndefined();
+
+    allNodes(cluster, HANG);
+    const { ended, tookMs } = await timed(cluster, kv.with({ timeoutMs: 2_000 }).tryLock('other'));
+    expect(ended).toMatchObject({ code: 'TIMED_OUT' });
+    expect(tookMs).toBeLessThan(2_100);
+  });
+
   test('stays taken for its ttlMs after its holder died, however often others ask', async () => {
     const cluster = new FakeCluster();
     const [dead, other] = [await cluster.connect(), await cluster.connect()];
