@@ -3,7 +3,7 @@ import type { Reporter, SerializedError, TestModule } from 'vitest/node';
 /**
  * Ends a run with one line of what really ran: `N passed, M failed`, and `, K skipped` when any
  * were. A test file that could not be loaded, a suite that failed around its tests and an error
- * outside all tests count as one failure each, so a run that fails never shows 0.
+ * outside all tests count as one failure each.
  */
 export class CountReporter implements Reporter {
   onTestRunEnd(modules: readonly TestModule[], errors: readonly SerializedError[]): void {
