@@ -11,7 +11,9 @@ import type { Settings } from '../../../cli/settings.js';
 import { startFakeNode, type FakeNode } from '../../support/fake-node.js';
 
 /** Longer than a test may take, so a test that waits for this timeout fails. */
-const FOR_EVER_MS = 60_000;
+const FOR_EVER_MS = 600_000;
+/** Enough to connect on a busy machine. A timeout before that has another message. */
+const AFTER_CONNECTING_MS = 3_000;
 
 let node: FakeNode;
 /** Accepts connections and never answers, like a stopped process. */
@@ -50,9 +52,9 @@ describe('a node that accepts connections and never answers', () => {
   });
 
   test('is reported with a clear reason, after the timeout for status requests', async () => {
-    const failure = await withNode(stoppedAt, { timeoutMs: 10 }, (one) => one.status()).catch(
-      (error: unknown) => error,
-    );
+    const failure = await withNode(stoppedAt, { timeoutMs: AFTER_CONNECTING_MS }, (one) =>
+      one.status(),
+    ).catch((error: unknown) => error);
     expect(failure).toMatchObject({ code: 'TIMED_OUT' });
     expect((failure as Error).message).toMatch(/^127\.0\.0\.1:\d+: no answer within [\d.]+ s$/);
     const { nodes } = await reportNodes(settings([stoppedAt, node.endpoint], 100));
@@ -60,7 +62,10 @@ describe('a node that accepts connections and never answers', () => {
   });
 
   test('is named once in its line, when no endpoint answers', async () => {
-    const at = { ...settings([stoppedAt, stoppedAt], 10), timeoutMs: 10 };
+    const at = {
+      ...settings([stoppedAt, stoppedAt], AFTER_CONNECTING_MS),
+      timeoutMs: AFTER_CONNECTING_MS,
+    };
     await expect(bestConnected(at)).rejects.toThrow(
       /^no endpoint answered(?:\n {2}127\.0\.0\.1:\d+: no answer within [\d.]+ s){2}$/,
     );
