@@ -253,7 +253,9 @@ describe('locks and elections on nodes with watches', () => {
       const kv = await stage.connect();
       expect(await kv.tryLock('a')).toHaveProperty('held', true);
       for (const node of stage.world.nodes) node.pause();
-      await expect(kv.tryLock('b')).rejects.toMatchObject({ code: 'TIMED_OUT' });
+      await expect(kv.with({ timeoutMs: 500 }).tryLock('b')).rejects.toMatchObject({
+        code: 'TIMED_OUT',
+      });
     }));
 
   test('an observer hears of each leader within 20 ms', () =>
