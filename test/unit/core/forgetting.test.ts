@@ -23,6 +23,9 @@ import {
 } from '../../../src/core/paxos/dedup-table.js';
 import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
 import { answeredIn } from './answered-in.js';
+import { compareBytesByContent } from '../../support/equal-bytes.js';
+
+compareBytesByContent();
 
 // Times are in milliseconds from now.
 const NOW_MS = 1_000_000;

@@ -41,6 +41,9 @@ import {
   ZERO_VERSION,
   type Version,
 } from '../../../src/core/records/version.js';
+import { compareBytesByContent } from '../../support/equal-bytes.js';
+
+compareBytesByContent();
 
 const KEY = Buffer.from('k');
 const at = (wallMs: number): Version => ({ ...ZERO_VERSION, wallMs });
