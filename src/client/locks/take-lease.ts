@@ -159,12 +159,13 @@ class Attempt {
 
   /** Takes the lease; undefined if others hold it. */
   async #take(first: Expect<LeaseRecord>): Promise<Lease | undefined> {
-    const { key, ttlMs, minRequestMs = MIN_TAKE_MS } = this.terms;
+    const { key, ttlMs, minRequestMs = 0 } = this.terms;
+    const minMs = Math.max(minRequestMs, MIN_TAKE_MS);
     let expect: Expect<LeaseRecord> | undefined = first;
     while (expect !== undefined) {
       const sentAtMs = this.connection.nowMs();
       const confirmedAtMs = this.connection.sleepClock.nowMs();
-      const options = { ...this.#within(minRequestMs), ...lifetimeOf(this.#record), expect };
+      const options = { ...this.#within(minMs), ...lifetimeOf(this.#record), expect };
       const result = await this.kv.cas(key, options, this.#record).catch((error: unknown) => {
         if (error instanceof KvError)
           this.#unknownRequestId = error.requestId ?? this.#unknownRequestId;

@@ -28,6 +28,11 @@ describe('a lock', () => {
     expect(await resultUnderTime(cluster, kv.tryLock('jobs'))).toHaveProperty('held', true);
     expect(await resultUnderTime(cluster, kv.tryLock('jobs'))).toBeUndefined();
 
+    // A shorter timeout still leaves the cluster half a second.
+    allNodes(cluster, { kind: 'serve', delayMs: 200 });
+    const hasty = kv.with({ timeoutMs: 100 });
+    expect(await resultUnderTime(cluster, hasty.tryLock('free'))).toHaveProperty('held', true);
+
     allNodes(cluster, HANG);
     const { ended, tookMs } = await timed(cluster, kv.with({ timeoutMs: 2_000 }).tryLock('other'));
     expect(ended).toMatchObject({ code: 'TIMED_OUT' });
