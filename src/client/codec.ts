@@ -83,12 +83,19 @@ export const jsonCodec: JsonCodec = {
 /** Marks the `encode` of the JSON codecs of all copies of this package (lossy-json.ts). */
 export const WRITES_JSON = Symbol.for('quorate.writesJson');
 
-export function markedAsJson<V>(codec: Codec<V>): Codec<V> {
+/** Holds, on the `decode` of a JSON codec, its {@link JsonFormat}. */
+export const READS_JSON = Symbol.for('quorate.readsJson');
+
+/** The schema of a JSON codec, or `true` if it has none. Codecs of one format decode alike. */
+export type JsonFormat = object | true;
+
+export function markedAsJson<V>(codec: Codec<V>, format: JsonFormat): Codec<V> {
   Reflect.set(Reflect.get(codec, 'encode'), WRITES_JSON, true);
+  Reflect.set(Reflect.get(codec, 'decode'), READS_JSON, format);
   return codec;
 }
 
-markedAsJson(jsonCodec);
+markedAsJson(jsonCodec, true);
 
 /** The fields of a JSON object, unchecked. None if the bytes are anything else. */
 export function objectIn<T>(bytes: Uint8Array | undefined): Partial<T> {

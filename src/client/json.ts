@@ -36,15 +36,12 @@ export function json<V>(schema?: StandardSchema<V>): Codec<V> {
     throw invalidArgument('schema', `must be a Standard Schema, got ${typeOf(schema)}`);
   }
   const decode = (bytes: Uint8Array): V => checked(standard.validate(jsonCodec.decode(bytes)));
-  return markedAsJson({
-    name: 'json',
-    encode(value) {
-      const bytes = jsonCodec.encode(value);
-      decode(bytes);
-      return bytes;
-    },
-    decode,
-  });
+  const encode = (value: V): Uint8Array => {
+    const bytes = jsonCodec.encode(value);
+    decode(bytes);
+    return bytes;
+  };
+  return markedAsJson({ name: 'json', encode, decode }, schema);
 }
 
 function checked<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V {

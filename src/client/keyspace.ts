@@ -76,7 +76,13 @@ import type { Stream } from './streams/stream-types.js';
 import { sagaOn } from './sagas/saga.js';
 import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
 import { TransactionBuilder } from './transactions/builder.js';
-import type { KeyIn, Transaction, TransactionOptions } from './transactions/transaction-types.js';
+import { runTransaction } from './transactions/callback/run-transaction.js';
+import type {
+  KeyIn,
+  Transaction,
+  TransactionCallback,
+  TransactionOptions,
+} from './transactions/transaction-types.js';
 import { TRANSACTOR, Transactor } from './transactions/transactor.js';
 import type { Connection } from './connection.js';
 import { cachedOf } from './watch/cached.js';
@@ -322,8 +328,12 @@ export class Keyspace<V> implements Kv<V> {
     return new Keyspace(this.#connection, this.#prefix, this.#codec, profile);
   }
 
-  transaction(extra?: unknown): Transaction<V> {
-    reportExtra(this.#connection, 'transaction', extra);
+  transaction(): Transaction<V>;
+  transaction<T>(callback: TransactionCallback<V, T>, options?: TransactionOptions): Promise<T>;
+  transaction(callback?: unknown, options?: TransactionOptions): Transaction<V> | Promise<unknown> {
+    if (typeof callback === 'function')
+      return runTransaction(this.#transactor, callback as TransactionCallback<V, unknown>, options);
+    reportExtra(this.#connection, 'transaction', callback ?? options);
     return new TransactionBuilder(this.#transactor);
   }
 

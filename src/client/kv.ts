@@ -39,6 +39,7 @@ import type {
   AtomicTogetherOptions,
   KeyIn,
   Transaction,
+  TransactionCallback,
   TransactionOptions,
   UpdatedTogether,
   ValuesOf,
@@ -93,7 +94,21 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * request from its history.
    */
   cas(key: Key, options: CasOptions<V>, next: V | undefined): Promise<CasResult<V>>;
-  /** Creates a transaction, which checks and changes several keys atomically. */
+  /**
+   * Runs `callback` as a strictly serializable transaction, and returns its result. The writes that
+   * it makes through `tx` commit atomically, and at most once. If it throws, nothing is written.
+   *
+   * If a key that it read changes before the commit, `callback` runs again, so it must not have side
+   * effects. You get a result or an exception only from a run whose reads were consistent.
+   *
+   * If the response to a commit is lost, the SDK asks the cluster for the outcome. This can take up
+   * to one second beyond `timeoutMs`. An error has the outcome `unknown` only if the cluster could
+   * not tell, or if you cancelled the call.
+   * @throws TIMED_OUT if conflicts persist until the timeout, or OVERLOADED if too many calls are
+   * queued for a key.
+   */
+  transaction<T>(callback: TransactionCallback<V, T>, options?: TransactionOptions): Promise<T>;
+  /** Creates a conditional transaction, which applies its changes once if its checks pass. */
   transaction(): Transaction<V>;
   /** Reads up to 32 keys at a single point in time during the call. Missing keys are undefined. */
   snapshot(keys: readonly Key[], options?: TransactionOptions): Promise<(Entry<V> | undefined)[]>;
@@ -101,8 +116,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   saga<I>(name: string, steps: readonly SagaStep<I, V>[], options?: SagaOptions): Saga<I>;
   /**
    * Updates up to 32 keys in one transaction, with the same rules as single-key `atomic`. `update`
-   * receives a consistent snapshot and returns one value per key. A key whose bytes and expiry are
-   * unchanged is checked but not written. `ttlMs` applies to **all** keys.
+   * receives a consistent snapshot and returns one value per key. A key whose value is unchanged is
+   * checked but not written. `ttlMs` applies to **all** keys.
    */
   atomic(
     keys: readonly Key[],
@@ -127,8 +142,9 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * key does not exist. It can modify its argument, but must return it: **returning nothing deletes
    * the key**.
    *
-   * Nothing is written if the bytes and the expiry are unchanged. `ttlMs` sets a new expiry, and
-   * returning a new object removes the expiry unless `keepTtl` is set.
+   * JSON fields that `update` leaves alone keep their stored values, even if the schema converts or
+   * omits them. Nothing is written if the value and the expiry are unchanged. `ttlMs` sets a new
+   * expiry, and returning a new object removes the expiry unless `keepTtl` is set.
    *
    * Rejects with TIMED_OUT if conflicts persist until the timeout, with OVERLOADED if too many
    * calls are queued for the key, or with any error that `update` throws.

@@ -1,18 +1,25 @@
 import { invalidArgument } from '../core/errors.js';
 import { sharedByAllCopies, tagOf } from '../core/realms.js';
-import { typeOf, WRITES_JSON, type Codec } from './codec.js';
+import { READS_JSON, typeOf, WRITES_JSON, type Codec, type JsonFormat } from './codec.js';
+
+/** The field names and array indexes that lead to a part of a value. */
+export type JsonPath = readonly (string | number)[];
 
 /** A part of a value that JSON writes as `{}` or `null`, or otherwise cannot give back. */
 interface Loss {
-  /** As in `.items[3].tags`. */
-  readonly path: string;
+  readonly path: JsonPath;
   readonly what: string;
 }
 
 const ADVICE = 'Store a plain object, an array, a string or a finite number in its place.';
 /** Paths may contain ids, and so be ever new. */
-const MOST_WARNINGS = 100;
+const MAX_WARNINGS = 100;
 const warned = sharedByAllCopies('lossyJsonWarnings', new Set<string>());
+const NO_PATH: JsonPath = [];
+
+interface CheckedCodec<V> extends Codec<V> {
+  readonly [READS_JSON]?: JsonFormat | undefined;
+}
 
 /**
  * If `codec` writes JSON, the result warns of values that would be lost, once for each path. With
@@ -20,52 +27,77 @@ const warned = sharedByAllCopies('lossyJsonWarnings', new Set<string>());
  */
 export function withLossCheck<V>(codec: Codec<V>, strict: boolean): Codec<V> {
   if (!(WRITES_JSON in Reflect.get(codec, 'encode'))) return codec;
-  return {
+  const checked: CheckedCodec<V> = {
     name: codec.name,
     encode(value) {
       // Encoding comes first, because it refuses a value with a cycle.
       const bytes = codec.encode(value);
-      const loss = lossIn(value, '');
-      if (loss !== undefined) report(loss, strict);
+      reportLoss(value, NO_PATH, strict);
       return bytes;
     },
     decode: (bytes) => codec.decode(bytes),
+    [READS_JSON]: Reflect.get(Reflect.get(codec, 'decode'), READS_JSON) as JsonFormat | undefined,
   };
+  return checked;
 }
 
-function report({ path, what }: Loss, strict: boolean): void {
-  const problem = `value${path} is ${what}, which JSON cannot hold. ${ADVICE}`;
+/** Returns the format of a codec from {@link withLossCheck}, or undefined for a custom codec. */
+export function jsonFormatOf<V>(codec: CheckedCodec<V>): JsonFormat | undefined {
+  return codec[READS_JSON];
+}
+
+/** Reports the first part of `value` that JSON cannot hold. `path` leads to `value` itself. */
+export function reportLoss(value: unknown, path: JsonPath, strict: boolean): void {
+  const loss = findLoss(value);
+  if (loss === undefined) return;
+  const place = formatPath([...path, ...loss.path]);
+  report(`${place} is ${loss.what}, which JSON cannot hold. ${ADVICE}`, strict);
+}
+
+/** Reports a stored field that the schema hides, and that an update cannot preserve. */
+export function reportDroppedField(path: JsonPath, strict: boolean): void {
+  const problem = `${formatPath(path)} is stored but unknown to the schema, and this update drops it`;
+  report(`${problem}. Add it to the schema, or replace the value with cas.`, strict);
+}
+
+/** Formats a path as in `value.items[3].tags`. */
+export function formatPath(path: JsonPath): string {
+  const isName = (step: string | number) => /^[a-z_$][\w$]*$/i.test(String(step));
+  return `value${path.map((step) => (isName(step) ? `.${step}` : `[${JSON.stringify(step)}]`)).join('')}`;
+}
+
+function report(problem: string, strict: boolean): void {
   if (strict) throw invalidArgument('value', problem);
   const kind = problem.replaceAll(/\d+/g, '');
-  if (warned.has(kind) || warned.size === MOST_WARNINGS) return;
+  if (warned.has(kind) || warned.size === MAX_WARNINGS) return;
   warned.add(kind);
   process.emitWarning(problem, {
     type: 'QuorateWarning',
     code: 'QUORATE_LOSSY_JSON',
-    detail: 'The value is stored without it. connect({ strict: true }) makes this an error.',
+    detail: 'The value is stored anyway. connect({ strict: true }) makes this an error.',
   });
 }
 
 /** The first loss. Runs for every value that is written, so it allocates nothing until it finds one. */
-function lossIn(value: unknown, key: string | number): Loss | undefined {
+export function findLoss(value: unknown, key: string | number = ''): Loss | undefined {
   if (typeof value === 'number') return Number.isFinite(value) ? undefined : lossOf(String(value));
   if (typeof value !== 'object' || value === null) return undefined;
   const { toJSON } = value as { toJSON?: unknown };
-  if (typeof toJSON !== 'function') return lossInParts(value);
-  if (ArrayBuffer.isView(value)) return undefined;
+  if (typeof toJSON !== 'function') return findLossInParts(value);
+  if (ArrayBuffer.isView(value)) return lossOf('a Buffer');
   if (tagOf(value) === 'Date') return Number.isNaN(+value) ? lossOf('an invalid Date') : undefined;
   const written: unknown = toJSON.call(value, String(key));
-  return typeof written === 'object' && written ? lossInParts(written) : lossIn(written, key);
+  return typeof written === 'object' && written ? findLossInParts(written) : findLoss(written, key);
 }
 
-function lossInParts(value: object): Loss | undefined {
+function findLossInParts(value: object): Loss | undefined {
   if (Array.isArray(value)) {
     for (let at = 0; at < value.length; at++) {
       const item: unknown = value[at];
       // An object leaves out such a field, but an array writes null.
       const isNull = item === undefined || typeof item === 'function' || typeof item === 'symbol';
-      const loss = isNull ? lossOf(item ? `a ${typeof item}` : 'undefined') : lossIn(item, at);
-      if (loss !== undefined) return { ...loss, path: `[${at}]${loss.path}` };
+      const loss = isNull ? lossOf(item ? `a ${typeof item}` : 'undefined') : findLoss(item, at);
+      if (loss !== undefined) return { ...loss, path: [at, ...loss.path] };
     }
     return undefined;
   }
@@ -76,21 +108,19 @@ function lossInParts(value: object): Loss | undefined {
   for (const name in value) {
     const part = (value as Record<string, unknown>)[name];
     if (typeof part === 'string' || Number.isFinite(part)) continue;
-    const loss = Object.hasOwn(value, name) && lossIn(part, name);
-    if (!loss) continue;
-    const step = /^[a-z_$][\w$]*$/i.test(name) ? `.${name}` : `[${JSON.stringify(name)}]`;
-    return { ...loss, path: step + loss.path };
+    const loss = Object.hasOwn(value, name) && findLoss(part, name);
+    if (loss) return { ...loss, path: [name, ...loss.path] };
   }
   return undefined;
 }
 
 /** Whether `value` is a built-in object whose content is not in its fields, such as a Set. */
-function hidesContent(value: object): boolean {
+export function hidesContent(value: object): boolean {
   const tag = tagOf(value);
   if (tag === 'Object' || tag === 'Number' || tag === 'String' || tag === 'Boolean') return false;
   return tag === 'Error' || ArrayBuffer.isView(value) || Object.keys(value).length === 0;
 }
 
 function lossOf(what: string): Loss {
-  return { path: '', what };
+  return { path: NO_PATH, what };
 }

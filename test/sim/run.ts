@@ -109,8 +109,8 @@ export async function run(wish: RunWish): Promise<RunResult> {
   const evidence = world.evidence();
   const succeeded = history.filter(({ status }) => status === 'ok');
   const underFaults = succeeded.filter(({ callMs }) => callMs < world.healedMs);
-  const { steps } = world.transactions;
-  const transacted = steps.filter(({ status }) => status === 'ok').length;
+  const { steps, callbacks } = world.transactions;
+  const transacted = [...steps, ...callbacks.steps].filter(({ status }) => status === 'ok').length;
   const unrecorded = world.oneKey.sightings.length + world.pipelines.succeeded;
   trace.mixMs(world.kernel.nowMs);
   trace.mix(world.kernel.fired);
@@ -138,7 +138,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
     virtualMs: world.kernel.nowMs,
     events: world.kernel.fired,
     messages: world.network.counts.delivered,
-    operations: history.length + steps.length,
+    operations: history.length + steps.length + callbacks.steps.length,
     succeeded: succeeded.length + transacted,
     faults,
     traceHash: trace.hash(),
@@ -282,7 +282,7 @@ async function converge(world: World, watchers: readonly SimWatcher[]): Promise<
     if (key.startsWith('mix/')) await reader.put(key, { level: 'QUORUM', ...patience });
     await reader.getValue(key, { level: 'LINEARIZABLE' });
   }
-  if (world.transactions.steps.length > 0) {
+  if (world.transactions.steps.length + world.transactions.callbacks.steps.length > 0) {
     const isPossible =
       !world.isAbstaining() &&
       world.members.nodes.every(({ node }) =>

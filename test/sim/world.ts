@@ -56,7 +56,7 @@ import { Strangers } from './strangers.js';
 import type { Trace } from './trace.js';
 import { WORKLOADS, type WorkloadName } from './workload.js';
 import { RecordedTransactions } from '../features/transactions/recorded-transactions.js';
-import { TRANSFER_KEYS } from '../features/transactions/transfers.js';
+import { CALLBACK_KEYS, TRANSFER_KEYS } from '../features/transactions/transfers.js';
 import type { StoredIdentity } from '../../src/replica/membership/cluster-identity.js';
 
 /** How often a backup of every disk is made, for the fault that puts an old one back. */
@@ -392,7 +392,7 @@ export class World {
     // A record of which there is no other copy stays as it is.
     const damaged = [...this.damagedKeys()].filter((key) => this.replicasOf(key).length > 1);
     if (damaged.length > 0) return `damaged: ${damaged.join(' ')}`;
-    const keys = [...this.shape.keys, ...TRANSFER_KEYS];
+    const keys = [...this.shape.keys, ...TRANSFER_KEYS, ...CALLBACK_KEYS];
     const [unequal] = checkEqual({ ...this.evidence(), keys });
     if (unequal !== undefined) return `${unequal.key}: ${unequal.problem}`;
     for (const { id, disk } of this.members.nodes) {

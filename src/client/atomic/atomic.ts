@@ -1,31 +1,21 @@
-import { isDeepStrictEqual } from 'node:util';
 import { latin1Of } from '../../core/bytes.js';
-import { invalidArgument, KvError } from '../../core/errors.js';
-import { checkValue } from '../../core/limits.js';
+import { KvError } from '../../core/errors.js';
 import {
   asPut,
   type PartWrite,
   type ValueWithExpiry,
 } from '../../core/transactions/transaction.js';
-import { checkSynchronous, isThenable, type Codec } from '../codec.js';
+import { checkSynchronous } from '../codec.js';
 import type { AtomicOptions, Updated } from '../linearizable.js';
 import type { KeyspaceParts } from '../sessions/session-kv.js';
-import { decodeValue, encodeValue } from '../requests/entry.js';
-import { checkFlag, checkFunction, isObject, type Plan } from '../requests/request-options.js';
+import { checkFlag, checkFunction, type Plan } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';
 import { presentIn, readOf, readRecord } from '../transactions/multi-key.js';
-import {
-  Draft,
-  expires,
-  lifetimeAfter,
-  type Applied,
-  type Held,
-  type Read,
-  type Update,
-} from '../key-queues/draft.js';
+import { Draft, type Applied, type Held, type Read, type Update } from '../key-queues/draft.js';
 import type { Group, BatchStrategy } from '../key-queues/group.js';
 import { RetryContext } from '../key-queues/retry-context.js';
 import { enqueue } from '../key-queues/key-queues.js';
+import { ValueEditor } from '../updates/value-editor.js';
 import { addOnNode, type Addition } from './addition.js';
 import { swap } from './swap.js';
 
@@ -46,26 +36,13 @@ export async function updateAtomically<V>(
 ): Promise<Updated<V>> {
   checkFunction('update', update);
   checkFlag('keepTtl', keepTtl);
+  const options = { ttlMs: plan.ttlMs, keepTtl, copyRemovesExpiry: true };
   let value: V | undefined;
   const change = ([held]: Held): (PartWrite | undefined)[] => {
-    // Decodes a copy: a codec may hand out the bytes themselves, and `update` may change them.
-    const decode = () => held?.value && decodeValue(codec, Buffer.from(held.value), key);
-    const current = decode();
-    if (isThenable(current)) {
-      throw invalidArgument('codec', 'must give the value itself, not a promise of it');
-    }
-    value = checkSynchronous(update(current));
-    if (value === undefined) return [held && { kind: 'delete' }];
-    const isKept = held !== undefined && Object.is(value, current);
-    const isUntouched = isKept && isAsRead(codec, value, decode as () => V);
-    const bytes = (isUntouched && held.value) || new Uint8Array(encodeValue(codec, value));
-    const lifetime = lifetimeAfter(held, plan.ttlMs, keepTtl);
-    const changesExpiry =
-      !(keepTtl && expires(held)) && (expires(lifetime) || (expires(held) && !isKept));
-    if (held?.value && Buffer.compare(bytes, held.value) === 0 && !changesExpiry) return [];
-    const problem = checkValue(bytes.length, connection.limits);
-    if (problem !== undefined) throw problem;
-    return [{ kind: 'put', value: bytes, ...lifetime }];
+    const editor = new ValueEditor(connection);
+    const original = editor.read(codec, key, held);
+    value = checkSynchronous(update(original.value));
+    return [editor.write(original, value, options)];
   };
   const names = [latin1Of(key)];
   const task = { key, names, keepTtl, change, addition };
@@ -115,19 +92,6 @@ function draftOn(group: Group<KeyUpdate, Applied>, held: Read | undefined) {
   const found = isExpired && calls[0]?.task.keepTtl ? undefined : held;
   const name = group.first.names[0] as string;
   return { found, draft: new Draft(group, calls, new Map([[name, found]])) };
-}
-
-/**
- * Whether `update` has left alone the value that it got and returned. The stored bytes cannot tell,
- * because a codec need not write what it has read: a schema may drop or convert fields.
- */
-function isAsRead<V>(codec: Codec<V>, value: V, readAgain: () => V): boolean {
-  if (!isObject(value)) return true;
-  try {
-    return Buffer.from(codec.encode(value)).equals(codec.encode(readAgain()));
-  } catch {
-    return isDeepStrictEqual(value, readAgain());
-  }
 }
 
 function hasExpired(held: ValueWithExpiry | undefined, connection: Connection): boolean {

@@ -6,19 +6,15 @@ await using kv = await connect(process.argv[2] ?? '127.0.0.1:7101');
 const stock = kv.namespace('example-stock/').withCodec(json<number>());
 await stock.put('shelf', 5, { consistency: 'LINEARIZABLE' });
 
-// With several keys, `atomic` changes either all of them or none.
-await stock.atomic(['shelf', 'cart'], ([shelf = 0, cart = 0]) => [shelf - 1, cart + 1]);
-
-// A snapshot reads keys at one point in time. The transaction, including its job, commits only if
-// its checks pass.
-const [shelf, cart] = await stock.snapshot(['shelf', 'cart']);
-const { committed } = await stock
-  .transaction()
-  .check('cart', cart)
-  .delete('cart')
-  .add(kv.queue('example-mail'), { ordered: cart?.value })
-  .commit();
-console.log(`order committed: ${committed}, left on the shelf: ${shelf?.value}`);
+// The writes commit together. If another client changes a key first, the callback runs again.
+const remaining = await stock.transaction(async (tx) => {
+  const shelf = (await tx.get('shelf')) ?? 0;
+  if (shelf === 0) throw new Error('sold out');
+  tx.put('shelf', shelf - 1);
+  tx.add(kv.queue('example-mail'), { ordered: 1 });
+  return shelf - 1;
+});
+console.log(`order committed, left on the shelf: ${remaining}`);
 
 // Use a saga for slow steps or calls to other systems. If a step fails, earlier steps are undone.
 const buy = stock.saga<number>('buy', [

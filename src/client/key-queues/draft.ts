@@ -155,21 +155,3 @@ export class Draft<T extends Update> {
     return bytes;
   }
 }
-
-type Expiry = Omit<ValueWithExpiry, 'value'>;
-
-/** When a value expires that replaces `held`. */
-export function lifetimeAfter(
-  held: ValueWithExpiry | undefined,
-  ttlMs: number | undefined,
-  keepTtl: boolean,
-): Expiry {
-  if (!keepTtl || !expires(held)) return { ttlMs };
-  return held?.expiresAtMs === undefined
-    ? { ttlMs: held?.ttlMs }
-    : { expiresAtMs: held.expiresAtMs };
-}
-
-export function expires(expiry: Expiry | undefined): boolean {
-  return (expiry?.expiresAtMs ?? expiry?.ttlMs) !== undefined;
-}

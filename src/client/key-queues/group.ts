@@ -309,7 +309,7 @@ export class Group<T = unknown, R = unknown> {
       outcome === 'none' &&
       !isTransient(error) &&
       concerned.length > 1 &&
-      concerned.some(({ names }) => names.length > 1);
+      this.first.strategy.isCommit === true;
     for (const call of concerned) {
       if (mayBeOfOne) call.isAlone = true;
       else if (call.isOver) continue;

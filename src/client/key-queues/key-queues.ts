@@ -24,6 +24,12 @@ export function enqueue<T, R>(
   return queues.add(retry, [...new Set(names)], strategy, task);
 }
 
+/** Whether calls of this connection are using, or waiting for, any of the names. */
+export function isQueued(connection: Connection, names: readonly string[]): boolean {
+  const queues = byConnection.get(connection);
+  return queues !== undefined && names.some((name) => queues.has(name));
+}
+
 const ALONE: BatchStrategy<() => Promise<unknown>, unknown> = {
   startBatch: () => () => false,
   run: async ({ first }) => first.done(await first.task()),
@@ -52,6 +58,10 @@ class KeyQueues {
   readonly #changed = new Set<Queue>();
 
   constructor(private readonly connection: Connection) {}
+
+  has(name: string): boolean {
+    return this.#queues.has(name);
+  }
 
   add<T, R>(
     retry: RetryContext,

@@ -29,6 +29,7 @@ import type {
   Lifetime,
   Transaction,
   TransactionOptions,
+  TransactionPutOptions,
 } from '../transactions/transaction-types.js';
 import type { CachedOptions, ExpiryWatchOptions } from '../watch/change.js';
 
@@ -78,6 +79,7 @@ export const KNOWN = {
     TransactionOptions | Parameters<Kv<unknown>['outcome']>[1] | Parameters<Counter['get']>[0]
   >()(DEADLINE),
   lifetime: namesOf<Lifetime>()(LIFETIME),
+  transactionPut: namesOf<TransactionPutOptions>()([...LIFETIME, 'keepTtl']),
 
   get: namesOf<ReadOptions>()([...REQUEST, 'receipt', 'minVersion'], 'lockAge'),
   put: namesOf<PutOptions>()([...LIFETIME, ...WRITE]),

@@ -273,7 +273,7 @@ export class Run<I, V> {
     if (keys.length > MAX_STEP_KEYS)
       throw invalidArgument('tx', `${keys.length} keys in one step, the limit is ${MAX_STEP_KEYS}`);
     let isLost = false;
-    const writesOn = ([stored, ...held]: Held): PartWrite[] => {
+    const writesOn = ([stored, ...held]: Held): (PartWrite | undefined)[] => {
       seen = this.#parseLogOrThrow(stored?.value) ?? log;
       if (isLost || stored === undefined) holding.abort();
       else if (seen.revision === log.revision)

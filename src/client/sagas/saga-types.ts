@@ -1,8 +1,6 @@
 import { recognizeInAllCopies } from '../../core/realms.js';
 import type { Key } from '../options.js';
-import type { AddOptions, Queue } from '../queues/queue-types.js';
-import type { Stream } from '../streams/stream-types.js';
-import type { KvOf, Lifetime } from '../transactions/transaction-types.js';
+import type { KvOf, Lifetime, TransactionWrites } from '../transactions/transaction-types.js';
 
 /** Throw this from a step to skip its retries and undo the earlier steps. */
 export class SagaAbort extends Error {
@@ -15,24 +13,16 @@ recognizeInAllCopies(SagaAbort, 'SagaAbort');
  * Collects a step's changes to up to 30 keys. They are committed exactly once, after the step
  * returns.
  */
-export interface SagaChanges<V> {
+export interface SagaChanges<V> extends TransactionWrites<V> {
   /**
    * Returns a view of these changes that uses the namespace and codec of another Kv on the same
    * connection.
    */
   in<T>(kv: KvOf<T>): SagaChanges<T>;
-  /** Stores a value when the step commits. */
-  put(key: Key, value: V, options?: Lifetime): void;
-  /** Deletes a key when the step commits. */
-  delete(key: Key): void;
   /**
    * Updates a key like `kv.atomic`. `update` may run several times. If it throws, the step fails.
    */
   update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void;
-  /** Adds a job when the step commits. Counts as one key, or two if the job has an `id`. */
-  add<T>(queue: Queue<T>, data: T, options?: AddOptions): void;
-  /** Appends events to a stream when the step commits. Counts as one key. */
-  append<E>(stream: Stream<E>, events: readonly E[]): void;
 }
 
 export interface SagaContext<I, V> {

@@ -13,11 +13,14 @@ import { insertInto } from '../transactions/inserts.js';
 import type { Held } from '../key-queues/draft.js';
 import type { KvOf, Lifetime } from '../transactions/transaction-types.js';
 import type { Transactor } from '../transactions/transactor.js';
+import { ValueEditor } from '../updates/value-editor.js';
+import { lifetimeOf } from '../requests/request-options.js';
 import type { SagaChanges } from './saga-types.js';
 import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';
 import { latin1Of } from '../../core/bytes.js';
 
-type Change = (held: ValueWithExpiry | undefined) => PartWrite;
+/** Returns undefined if the key stays as it is. */
+type Change = (held: ValueWithExpiry | undefined) => PartWrite | undefined;
 
 interface Draft {
   readonly changes: Map<string, { readonly key: Uint8Array; readonly change: Change }>;
@@ -58,10 +61,13 @@ export class StepChanges<V> implements SagaChanges<V> {
 
   update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void {
     checkOptions(this.#kv.parts.connection, 'tx.update', KNOWN.lifetime, options);
+    const { connection, codec } = this.#kv.parts;
     const stored = this.#kv.storedKey(key);
+    const lifetime = lifetimeOf(options ?? {});
     this.#change(key, (held) => {
-      const next = checkSynchronous(update(this.#kv.valueIn(held, stored)));
-      return next === undefined ? { kind: 'delete' } : this.#kv.encodePut(next, options);
+      const editor = new ValueEditor(connection);
+      const original = editor.read(codec, stored, held);
+      return editor.write(original, checkSynchronous(update(original.value)), lifetime);
     });
   }
 
@@ -81,7 +87,7 @@ export class StepChanges<V> implements SagaChanges<V> {
     return { keys: Array.from(changes.values(), ({ key }) => key), inserts };
   }
 
-  writesOn(held: Held): PartWrite[] {
+  writesOn(held: Held): (PartWrite | undefined)[] {
     return Array.from(this.#draft.changes.values(), ({ change }, at) => change(held[at]));
   }
 
@@ -89,10 +95,11 @@ export class StepChanges<V> implements SagaChanges<V> {
     const { changes } = this.#open();
     const key = this.#kv.storedKey(own);
     const before = changes.get(latin1Of(key))?.change;
-    changes.set(latin1Of(key), {
-      key,
-      change: before ? (held) => change(asPut(before(held))) : change,
-    });
+    const both: Change = (held) => {
+      const earlier = before?.(held);
+      return change(earlier ? asPut(earlier) : held) ?? earlier;
+    };
+    changes.set(latin1Of(key), { key, change: both });
   }
 
   #open(): Draft {

@@ -65,9 +65,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
 
   put(key: Key, value: V, options?: Lifetime): this {
     checkOptions(this.#kv.parts.connection, 'transaction.put', KNOWN.lifetime, options);
-    const write = this.#kv.encodePut(value, options);
-    const agoMs = Math.floor(this.#kv.parts.connection.wallMs()) - (write.expiresAtMs ?? Infinity);
-    if (agoMs >= 0) throw invalidArgument('expiresAtMs', `has passed, ${agoMs} ms ago`);
+    const write = this.#kv.encodePut(value, this.#kv.checkLifetime(options ?? {}));
     return this.#mergePart(key, { write });
   }
 

@@ -18,7 +18,7 @@ import { exclusively, enqueue } from '../key-queues/key-queues.js';
 import { Commit, commitParts, type CommitOutcome, type Insert } from './commit.js';
 import { expectVersion } from '../requests/expect.js';
 
-/** What keys hold, in their order; undefined where one is absent. */
+/** The records of keys, in their order. An absent key has a tombstone, or no record. */
 type Records = readonly (RecordFields | undefined)[];
 
 /**
@@ -34,13 +34,13 @@ export async function readSnapshot(
     const plan = retry.next();
     const records = await Promise.all(keys.map((key) => readRecord(retry.connection, key, plan)));
     const now = records.map(stateOf).join();
-    if (now === before || keys.length === 1) return records.map(presentIn);
+    if (now === before || keys.length === 1) return records;
     before = now;
     if (rereads === 0 || rereads % MAX_REREADS > 0) continue;
     const reads = keys.map((key) => ({ key, expect: NO_BYTES, write: undefined }));
     // This commit only reads, so its failure does not matter. A lasting one ends the next reading.
     const read = await commitParts(retry, reads).catch(() => undefined);
-    if (read?.kind === 'committed' && read.reads[0] !== undefined) return read.reads.map(presentIn);
+    if (read?.kind === 'committed' && read.reads[0] !== undefined) return read.reads;
   }
 }
 
@@ -92,7 +92,9 @@ const COMMITS: BatchStrategy<KeysUpdate, Applied> = {
     const keys = new Map<string, Uint8Array>();
     for (const { task } of group.calls) for (const key of task.keys) keys.set(latin1Of(key), key);
     const records = await readSnapshot(group.retry, [...keys.values()]);
-    const read = new Map([...keys.keys()].map((name, at) => [name, readOf(records[at])]));
+    const read = new Map(
+      [...keys.keys()].map((name, at) => [name, readOf(presentIn(records[at]))]),
+    );
     const draft = await Draft.inTime(
       group.retry.connection,
       () => new Draft(group, group.calls, read, MAX_TRANSACTION_BYTES),
@@ -158,7 +160,7 @@ export async function readRecord(
 }
 
 /** A value that expires keeps its version. */
-function stateOf(fields: RecordFields | undefined): string {
+export function stateOf(fields: RecordFields | undefined): string {
   if (fields === undefined) return 'absent';
   return `${formatVersion(fields.changed ?? fields.version)} ${fields.tombstone}`;
 }

@@ -4,7 +4,7 @@ import type { Entry, Key, PutOptions } from '../options.js';
 import type { AddOptions, Queue } from '../queues/queue-types.js';
 import type { AppendOptions, Stream } from '../streams/stream-types.js';
 
-/** Options for commits and snapshots. `timeoutMs` is the total time for all attempts. */
+/** Options for transactions and snapshots. `timeoutMs` is the total time for all attempts. */
 export type TransactionOptions = Pick<PutOptions, 'timeoutMs' | 'signal'>;
 
 /** Any Kv whose values have type `V`. */
@@ -28,6 +28,56 @@ export type ValuesOf<Keys extends readonly unknown[], V> = {
 export type ValueOf<K, V> = K extends KeyIn<infer T> ? T : V;
 
 export type Lifetime = Pick<PutOptions, 'ttlMs' | 'expiresAtMs'>;
+
+/**
+ * The writes that a transaction's callback and a saga's step can make. They take effect together,
+ * after the function returns.
+ */
+export interface TransactionWrites<V> {
+  /** Returns a view that uses the namespace and codec of another Kv on the same connection. */
+  in<T>(kv: KvOf<T>): TransactionWrites<T>;
+  /** Stores a value at the commit. */
+  put(key: Key, value: V, options?: Lifetime): void;
+  /** Deletes a key at the commit. */
+  delete(key: Key): void;
+  /** Adds a job at the commit. Counts as one key, or two if the job has an `id`. */
+  add<T>(queue: Queue<T>, data: T, options?: AddOptions): void;
+  /** Appends events to a stream at the commit. Counts as one key. */
+  append<E>(stream: Stream<E>, events: readonly E[]): void;
+}
+
+/**
+ * The `tx` that {@link Kv.transaction} passes to its callback. It can read and write up to 32 keys,
+ * with up to 1 MiB of new values, and throws if it is used after the callback has ended.
+ */
+export interface TransactionContext<V> extends TransactionWrites<V> {
+  /** Returns a view that uses the namespace and codec of another Kv on the same connection. */
+  in<T>(kv: KvOf<T>): TransactionContext<T>;
+  /**
+   * Returns the value of a key, or undefined if it does not exist. It reflects earlier writes of
+   * this transaction. If the read fails, the transaction fails, even if you catch the error.
+   */
+  get(key: Key): Promise<V | undefined>;
+  /** Reads several keys in parallel, and returns their values in the order given. */
+  getMany(keys: Iterable<Key>): Promise<(V | undefined)[]>;
+  /**
+   * Stores a value at the commit. If you have read the key with the same codec, only your changes
+   * are stored: other fields keep their stored values, and an unchanged value is not written.
+   */
+  put(key: Key, value: V, options?: TransactionPutOptions): void;
+}
+
+/** Without any of these options, changing a value removes its expiry. */
+export interface TransactionPutOptions extends Lifetime {
+  /**
+   * Preserves the expiry of a key that you have read. The other options then apply only if there is
+   * none. Default: false.
+   */
+  readonly keepTtl?: boolean | undefined;
+}
+
+/** The body of a transaction. It may run several times, so it must have no effects outside `tx`. */
+export type TransactionCallback<V, T> = (tx: TransactionContext<V>) => T | PromiseLike<T>;
 
 /**
  * Collects checks and changes for up to 32 keys, with up to 1 MiB of new values. Nothing is sent

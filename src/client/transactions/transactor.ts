@@ -4,7 +4,6 @@ import {
   checkKeyCount,
   type PartWrite,
   type PutWrite,
-  type ValueWithExpiry,
 } from '../../core/transactions/transaction.js';
 import { checkSynchronous, typeOf } from '../codec.js';
 import { ownKey, storedKey } from '../keys.js';
@@ -13,9 +12,10 @@ import type { KeyspaceParts } from '../sessions/session-kv.js';
 import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
 import { named } from '../requests/items.js';
 import { checkFlag, checkFunction, lifetimeOf, planRequest } from '../requests/request-options.js';
-import { expires, lifetimeAfter, type Held } from '../key-queues/draft.js';
+import type { Held } from '../key-queues/draft.js';
 import { RetryContext } from '../key-queues/retry-context.js';
-import { updateKeys, readSnapshot } from './multi-key.js';
+import { ValueEditor } from '../updates/value-editor.js';
+import { presentIn, readSnapshot, updateKeys } from './multi-key.js';
 import type {
   AtomicTogetherOptions,
   KeyIn,
@@ -53,7 +53,7 @@ export class Transactor<V> {
     const stored = storedKeys(keys, (key) => this.storedKey(key));
     checkOptions(this.parts.connection, 'snapshot', KNOWN.deadline, options);
     const held = await this.call(options, (retry) => readSnapshot(retry, stored));
-    return stored.map((key, at) => this.entryOf(key, held[at]));
+    return stored.map((key, at) => this.entryOf(key, presentIn(held[at])));
   }
 
   async atomic(
@@ -73,19 +73,15 @@ export class Transactor<V> {
     const { ttlMs, keepTtl = false, shareCommit = false } = options;
     checkFlag('shareCommit', shareCommit);
     checkFlag('keepTtl', keepTtl);
+    const editOptions = { ...lifetimeOf({ ttlMs }), keepTtl };
     let values: unknown[] = [];
     const change = (held: Held): (PartWrite | undefined)[] => {
-      const current = stored.map((key, at) => ownerAt(at).valueIn(held[at], key));
-      values = checkedValues(update(current), stored.length);
-      return held.map((fields, at) => {
-        const value = values[at];
-        if (value === undefined) return fields && { kind: 'delete' };
-        const write = ownerAt(at).encodePut(value, lifetimeAfter(fields, ttlMs, keepTtl));
-        const setsExpiry = ttlMs !== undefined && !(keepTtl && expires(fields));
-        // By bytes, because `update` may have changed the object that it was given.
-        const isSame = fields?.value && Buffer.compare(write.value, fields.value) === 0;
-        return isSame === true && !setsExpiry ? undefined : write;
-      });
+      const editor = new ValueEditor(this.parts.connection);
+      const originals = stored.map((key, at) =>
+        editor.read(ownerAt(at).parts.codec, key, held[at]),
+      );
+      values = checkedValues(update(originals.map(({ value }) => value)), stored.length);
+      return originals.map((original, at) => editor.write(original, values[at], editOptions));
     };
     const { version, versions } = await this.call(options, (retry) =>
       updateKeys(retry, stored, change, { needsOneVersion: !shareCommit }),
@@ -107,6 +103,14 @@ export class Transactor<V> {
     return storedKey(this.parts.prefix, key, this.parts.connection.limits);
   }
 
+  /** Validates the lifetime of a put that is sent later. */
+  checkLifetime(options: Lifetime): Lifetime {
+    const lifetime = lifetimeOf(options);
+    const agoMs = Math.floor(this.parts.connection.wallMs()) - (lifetime.expiresAtMs ?? Infinity);
+    if (agoMs >= 0) throw invalidArgument('expiresAtMs', `has passed, ${agoMs} ms ago`);
+    return lifetime;
+  }
+
   /** Encodes a put. It copies the value, because the caller may change its bytes before they are sent. */
   encodePut(value: V, lifetime: Lifetime = {}): PutWrite {
     const { ttlMs, expiresAtMs } = lifetimeOf(lifetime);
@@ -118,15 +122,11 @@ export class Transactor<V> {
     };
   }
 
-  /** Decodes a copy: a codec may hand out the bytes themselves, and the caller may change them. */
-  valueIn(held: ValueWithExpiry | undefined, key: Uint8Array): V | undefined {
-    return held?.value && decodeValue(this.parts.codec, Buffer.from(held.value), key);
-  }
-
   entryOf(key: Uint8Array, fields: RecordFields | undefined): Entry<V> | undefined {
-    return (
-      fields && entryOf(ownKey(this.parts.prefix, key), this.valueIn(fields, key) as V, fields)
-    );
+    if (fields === undefined) return undefined;
+    // Decodes a copy: a codec may return the bytes themselves, and the caller may change them.
+    const value = decodeValue(this.parts.codec, Buffer.from(fields.value), key);
+    return entryOf(ownKey(this.parts.prefix, key), value, fields);
   }
 
   #ownerOf(given: Key | KeyIn<unknown>): readonly [Transactor<unknown>, Key] {

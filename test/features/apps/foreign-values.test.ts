@@ -102,6 +102,7 @@ describe('a value that JSON would lose', () => {
     [{ at: new Date(NaN) }, 'value.at is an invalid Date'],
     [{ match: /x/ }, 'value.match is a RegExp'],
     [{ bytes: Uint8Array.of(1) }, 'value.bytes is a Uint8Array'],
+    [{ avatar: Buffer.of(1) }, 'value.avatar is a Buffer'],
     [{ own: { toJSON: () => ({ n: NaN }) } }, 'value.own.n is NaN'],
   ])('is stored with one warning, or refused if strict: %#', async (value, problem) => {
     const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
@@ -141,12 +142,12 @@ describe('a value that JSON would lose', () => {
     expect(await kv.count('')).toBe(0);
   });
 
-  test('is not a null, an empty object, a Date, a Buffer, an instance or an undefined field', async () => {
+  test('is not a null, an empty object, a Date, an instance or an undefined field', async () => {
     await using strict = await at.connect({ strict: true });
     class Point {
       x = 1;
     }
-    const plain = [null, {}, [], Object.create(null), new Date(), Buffer.of(1), new Point()];
+    const plain = [null, {}, [], Object.create(null), new Date(), new Point()];
     const put = strict.withCodec(jsonCodec).put('k', { plain, absent: undefined, method() {} });
     await expect(put).resolves.toHaveProperty('version');
   });

@@ -44,6 +44,9 @@ test('an address belongs to one user, and moves with the record', async () => {
   const found = await Promise.all(['a@x.test', 'c@x.test'].map((email) => app.find(email)));
   expect(found).toEqual([undefined, { name: '1', email: 'c@x.test' }]);
   expect(await at.kv.count('user-by-email/')).toBe(2);
+  await app.remove('1');
+  await app.register('3', 'cy', 'c@x.test');
+  expect(await at.kv.count('user/')).toBe(2);
 });
 
 test('atomic takes keys of several views, each with its type, and refuses what is none', async () => {

@@ -143,13 +143,9 @@ test('a shop loses no login, order or job while it and its cluster are restarted
     expect({ ...order, items }).toEqual({ user, items: new Set(ITEMS), total: 232 });
   }
 
-  // A lock that was passed on while the node of its queue stopped may take a minute to go.
-  const inAMinuteMs = Date.now() + 60_000;
-  const left = (await all(kv.scan()))
-    .filter(({ expiresAtMs = Infinity }) => expiresAtMs > inAMinuteMs)
-    .map(
-      ({ keyText, expiresAtMs }) => `${keyText.split('/')[0]} ${expiresAtMs ? 'expires' : 'stays'}`,
-    );
+  const left = (await all(kv.scan())).map(
+    ({ keyText, expiresAtMs }) => `${keyText.split('/')[0]} ${expiresAtMs ? 'expires' : 'stays'}`,
+  );
   expect(left).toEqual([
     ...ITEMS.map(() => 'keyv expires'),
     ...users.map(() => 'order stays'),

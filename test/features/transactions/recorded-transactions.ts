@@ -5,6 +5,7 @@ import { formatVersion } from '../../../src/core/records/version.js';
 import type { Taken } from '../../sim/check/backups.js';
 import type { Violation } from '../../sim/check/evidence.js';
 import { broken, checkTransactions, type Seen, type Step } from './laws.js';
+import { RecordedCallbacks } from './recorded-callbacks.js';
 
 /**
  * Absence names no writer, so the laws cannot order deletes. Instead, each transaction that writes
@@ -19,11 +20,12 @@ type Level = 'LINEARIZABLE' | 'QUORUM' | 'ONE';
 /** Makes requests on the keys of transactions, and keeps what the laws need. */
 export class RecordedTransactions {
   readonly steps: Step[] = [];
+  readonly callbacks = new RecordedCallbacks();
   readonly #torn: Violation[] = [];
   #time = 0;
 
   judge(backups: readonly Taken[] = []): Violation[] {
-    return [...this.#torn, ...checkTransactions(this.steps, backups)];
+    return [...this.#torn, ...checkTransactions(this.steps, backups), ...this.callbacks.judge()];
   }
 
   async snapshot(kv: Kv<string>, keys: readonly string[]): Promise<Checks | undefined> {

@@ -11,6 +11,8 @@ const LINEAR_KEYS = [PAIRED, 'lin/t1', 'lin/t2'];
 /** The keys that take plain writes too. */
 const MIXED_KEYS = ['mix/t3', 'mix/t4'];
 export const TRANSFER_KEYS = [...LINEAR_KEYS, ...MIXED_KEYS];
+/** The keys of transactions with callbacks, whose values have another format. */
+export const CALLBACK_KEYS = ['lin/c0', 'lin/c1', 'lin/c2'];
 const SETTLED_WITHIN_MS = 5_000;
 
 /** One turn of a client: a transaction over two to five keys, or a request that may meet one. */
@@ -20,6 +22,7 @@ export async function transfer(
   stream: Stream,
   withPlain: boolean,
 ): Promise<void> {
+  if (stream.chance(0.2)) return runCallbacks(log, kv, stream);
   const keys = stream
     .shuffled(withPlain ? TRANSFER_KEYS : LINEAR_KEYS)
     .slice(0, stream.pick([2, 2, 3, 5]));
@@ -37,6 +40,19 @@ export async function transfer(
   const checks = choice < 0.65 ? new Map() : await log.snapshot(kv, keys);
   if (checks !== undefined)
     await log.commit(kv, checks, keys.slice(stream.pick([0, 0, 1])), stream.chance(0.5));
+}
+
+/** Starts up to three transactions with callbacks at once, so that they may share a commit. */
+async function runCallbacks(
+  log: RecordedTransactions,
+  kv: Kv<string>,
+  stream: Stream,
+): Promise<void> {
+  const plans = Array.from({ length: stream.pick([1, 2, 3]) }, () => {
+    const reads = stream.shuffled(CALLBACK_KEYS).slice(0, stream.pick([1, 2, 2, 3]));
+    return { reads, writes: reads.slice(0, stream.pick([0, 1, 1, 2])), throws: stream.chance(0.1) };
+  });
+  await Promise.all(plans.map((plan) => log.callbacks.run(kv, plan)));
 }
 
 /**

@@ -51,7 +51,7 @@ describe('the examples of the SDK print what their README shows', () => {
     expect(printed).toEqual({ stdout: output, stderr: '' });
   });
 
-  test('and the code of the data modeling guide indexes and paginates', async () => {
+  test('and the code of the data modeling guide indexes, migrates and paginates', async () => {
     const guide = readFileSync('src/client/docs/data-modeling.md', 'utf8');
     const program = `
       import { connect } from 'quorate';
@@ -61,11 +61,12 @@ describe('the examples of the SDK print what their README shows', () => {
       await kv.putMany(Array.from({ length: 22 }, (_, n) => ['order/42/' + (10 + n), '']));
       const last = await listOrders('42', (await listOrders('42')).cursor);
       console.log(JSON.parse(residents[0]).city, ...last.page.map((e) => e.keyText), last.cursor);
+      console.log((await rawUsers.get('42')).plan);
       await root.close();`;
     const printed = await run(process.execPath, ['--input-type=module', '--eval', program], {
       env: { ...process.env, NO_COLOR: '1' },
     });
-    expect(printed).toEqual({ stdout: 'true\nBern 11 10 undefined\n', stderr: '' });
+    expect(printed).toEqual({ stdout: 'true\nBern 11 10 undefined\nfree\n', stderr: '' });
   });
 
   test('and the guide of the SDK shows parts of them', () => {

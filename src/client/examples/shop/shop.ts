@@ -1,6 +1,6 @@
 /**
- * A small web shop. It keeps logins in sessions, caches prices, locks each order while changing it,
- * and sends mail through a transactional outbox. Several processes can serve the same shop.
+ * A small web shop. It keeps logins in sessions, caches prices, updates orders in transactions, and
+ * sends mail through a transactional outbox. Several processes can serve the same shop.
  */
 import { once } from 'node:events';
 import type { AddressInfo } from 'node:net';
@@ -78,17 +78,14 @@ export async function startShop(kv: Kv<string>, { port, secret, sendMail }: Shop
     const { user } = request.session;
     if (user === undefined) return void response.sendStatus(401);
     const { id, item } = request.params;
-    await using _ = await kv.lock(`order/${id}`);
-    const before = await orders.getEntry(id);
-    const { items = [], total = 0 } = before?.value ?? {};
-    // The lock serializes requests. The check prevents a lost update if the lock expires.
-    const { committed } = await orders
-      .transaction()
-      .check(id, before)
-      .put(id, { user, items: [...items, item], total: total + (await priceOf(item)) })
-      .add(outbox, { to: user }, { id: `${id}/${item}` })
-      .commit();
-    response.sendStatus(committed ? 200 : 409);
+    const price = await priceOf(item);
+    // If another request changes the order first, the callback runs again.
+    await orders.transaction(async (tx) => {
+      const order = (await tx.get(id)) ?? { user, items: [], total: 0 };
+      tx.put(id, { ...order, items: [...order.items, item], total: order.total + price });
+      tx.add(outbox, { to: user }, { id: `${id}/${item}` });
+    });
+    response.sendStatus(200);
   });
 
   const server = app.listen(port, '127.0.0.1');

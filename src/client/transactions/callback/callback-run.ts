@@ -1,0 +1,138 @@
+import { invalidArgument, KvError } from '../../../core/errors.js';
+import {
+  MAX_TRANSACTION_KEYS,
+  type PartWrite,
+  type ValueWithExpiry,
+} from '../../../core/transactions/transaction.js';
+import { nextTurn } from '../../../io/ports/timers.js';
+import type { RetryContext } from '../../key-queues/retry-context.js';
+import { abortWith, releaseFrom } from '../../requests/signals.js';
+import type { Insert } from '../commit.js';
+import type { Effects, PendingCommit } from './pending-commit.js';
+
+type Held = ValueWithExpiry | undefined;
+
+/** One run of a transaction's callback: what it reads and writes, and how it ends. */
+export class CallbackRun<T> implements Effects {
+  readonly reads = new Map<string, Held>();
+  readonly writes = new Map<string, PartWrite>();
+  readonly inserts: Insert[] = [];
+  insertKeys = 0;
+  /** Resolves when the callback has ended, or when `failure` is set. Never rejects. */
+  readonly ended: Promise<void>;
+  hasEnded = false;
+  /** Fails the transaction whatever the callback does: a failed read, a timeout or a misuse. */
+  failure: KvError | undefined;
+  #outcome: PromiseSettledResult<T> | undefined;
+  readonly #names = new Set<string>();
+  readonly #startedReads = new Map<string, Promise<Held>>();
+  #readsInFlight = 0;
+  #resolveEnded: () => void = () => undefined;
+  readonly #cancelTimer: () => void;
+
+  constructor(
+    private readonly retry: RetryContext,
+    private readonly source: PendingCommit,
+    callback: (run: CallbackRun<T>) => T | PromiseLike<T>,
+  ) {
+    this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
+    // A read in flight fails at the same deadline, and with a better error.
+    this.#cancelTimer = retry.connection.deadlines.after(retry.leftMs, () => {
+      if (this.#readsInFlight === 0) this.abort();
+    });
+    if (retry.signal !== undefined) abortWith(retry.signal, this);
+    if (retry.isOver()) this.#end(retry.failure());
+    else void this.#run(callback);
+  }
+
+  get hasWrites(): boolean {
+    return this.writes.size > 0 || this.inserts.length > 0;
+  }
+
+  /** Returns what the callback returned, or throws what it threw. */
+  result(): T {
+    const outcome = this.#outcome as PromiseSettledResult<T>;
+    if (outcome.status === 'rejected') throw outcome.reason;
+    return outcome.value;
+  }
+
+  /** Ends the run at its deadline or signal. The callback may continue, but cannot use `tx`. */
+  abort(): void {
+    const { retry } = this;
+    if (retry.conflicts > 0 || retry.signal?.aborted === true) return this.#end(retry.failure());
+    const message = `the callback had not returned after ${retry.plan.timeoutMs} ms; nothing was written`;
+    const advice = 'Move slow work out of the transaction, or raise timeoutMs.';
+    this.#end(new KvError('TIMED_OUT', message, { advice }));
+  }
+
+  /** Counts keys toward the limit. Throws if they exceed it, or if the callback has ended. */
+  reserve(names: readonly string[], insertKeys = 0): void {
+    if (this.#outcome !== undefined || this.hasEnded) throw this.failure ?? this.#usedTooLate();
+    const count = new Set([...this.#names, ...names]).size + this.insertKeys + insertKeys;
+    if (count > MAX_TRANSACTION_KEYS) {
+      const problem = `a transaction can use ${MAX_TRANSACTION_KEYS} keys, but this one needs at least ${count}`;
+      const advice = 'Split the transaction. Reads, writes, jobs and appends all count as keys.';
+      throw new KvError('INVALID_ARGUMENT', `keys: ${problem}`, { advice });
+    }
+    for (const name of names) this.#names.add(name);
+    this.insertKeys += insertKeys;
+  }
+
+  /** Returns the value that a key had before this run. Each key is read only once. */
+  read(name: string): Promise<Held> {
+    const reading = this.#startedReads.get(name) ?? this.#read(name);
+    this.#startedReads.set(name, reading);
+    return reading;
+  }
+
+  async #read(name: string): Promise<Held> {
+    this.#readsInFlight++;
+    try {
+      const held = await this.source.read(this.retry, name);
+      if (this.#outcome === undefined) this.reads.set(name, held);
+      return held;
+    } catch (error) {
+      // If the callback could catch this, it would commit a decision that no check protects.
+      if (this.#outcome === undefined) this.#end(error as KvError);
+      throw error;
+    } finally {
+      this.#readsInFlight--;
+      if (this.retry.isOver()) this.#end(this.retry.failure());
+    }
+  }
+
+  async #run(callback: (run: CallbackRun<T>) => T | PromiseLike<T>): Promise<void> {
+    try {
+      this.#outcome = { status: 'fulfilled', value: await callback(this) };
+    } catch (reason) {
+      this.#outcome = { status: 'rejected', reason };
+      this.writes.clear();
+      this.inserts.length = this.insertKeys = 0;
+      return this.#end();
+    }
+    // Code that was not awaited, as in `forEach(async ...)`, would write after its read. Waiting
+    // for that turns a partial commit into an error.
+    if (this.#readsInFlight > 0) {
+      await Promise.allSettled(this.#startedReads.values());
+      await nextTurn(this.retry.connection.timers);
+    }
+    this.#end();
+  }
+
+  #usedTooLate(): KvError {
+    const problem =
+      'was used after its callback had ended. Await every use of tx inside the callback';
+    const error = invalidArgument('tx', problem);
+    this.#end(error);
+    return error;
+  }
+
+  #end(failure?: KvError): void {
+    if (this.hasEnded) return;
+    this.hasEnded = true;
+    this.failure = failure;
+    this.#cancelTimer();
+    if (this.retry.signal !== undefined) releaseFrom(this.retry.signal, this);
+    this.#resolveEnded();
+  }
+}

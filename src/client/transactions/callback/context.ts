@@ -1,0 +1,145 @@
+import { latin1Of } from '../../../core/bytes.js';
+import { invalidArgument } from '../../../core/errors.js';
+import { asPut, type PartWrite } from '../../../core/transactions/transaction.js';
+import { jsonFormatOf } from '../../lossy-json.js';
+import type { Key } from '../../options.js';
+import type { AddOptions, Queue } from '../../queues/queue-types.js';
+import { iterable, named } from '../../requests/items.js';
+import { checkOptions, KNOWN, reportExtra } from '../../requests/known-options.js';
+import { checkFlag } from '../../requests/request-options.js';
+import type { Stream } from '../../streams/stream-types.js';
+import { expires, ValueEditor, type Original } from '../../updates/value-editor.js';
+import { insertInto } from '../inserts.js';
+import type { KvOf, TransactionContext, TransactionPutOptions } from '../transaction-types.js';
+import type { Transactor } from '../transactor.js';
+import type { CallbackRun } from './callback-run.js';
+
+/** A value that `get` has returned, and the write of this transaction that it came from, if any. */
+interface Received {
+  readonly original: Original;
+  readonly write: PartWrite | undefined;
+}
+
+/** The `tx` of a transaction's callback, for the keys and values of one Kv. */
+export class CallbackContext<V> implements TransactionContext<V> {
+  readonly #kv: Transactor<V>;
+  readonly #run: CallbackRun<unknown>;
+  readonly #editor: ValueEditor;
+  readonly #received: Map<string, Received[]>;
+
+  /** `parent` is the context whose `in` made this one. */
+  constructor(kv: Transactor<V>, run: CallbackRun<unknown>, parent?: CallbackContext<unknown>) {
+    this.#kv = kv;
+    this.#run = run;
+    this.#editor = parent ? parent.#editor : new ValueEditor(kv.parts.connection);
+    this.#received = parent ? parent.#received : new Map<string, Received[]>();
+  }
+
+  in<T>(kv: KvOf<T>): TransactionContext<T> {
+    this.#run.reserve([]);
+    return new CallbackContext(this.#kv.of(kv), this.#run, this as CallbackContext<unknown>);
+  }
+
+  async get(key: Key, extra?: unknown): Promise<V | undefined> {
+    reportExtra(this.#kv.parts.connection, 'tx.get', extra);
+    const stored = this.#kv.storedKey(key);
+    this.#run.reserve([latin1Of(stored)]);
+    return this.#get(stored);
+  }
+
+  async getMany(keys: Iterable<Key>, extra?: unknown): Promise<(V | undefined)[]> {
+    reportExtra(this.#kv.parts.connection, 'tx.getMany', extra);
+    const stored = Array.from(iterable('keys', keys), (key, at) =>
+      named(`keys[${at}]`, () => this.#kv.storedKey(key)),
+    );
+    this.#run.reserve(stored.map(latin1Of));
+    return Promise.all(stored.map((key) => this.#get(key)));
+  }
+
+  put(key: Key, value: V, options?: TransactionPutOptions): void {
+    const { connection, codec } = this.#kv.parts;
+    checkOptions(connection, 'tx.put', KNOWN.transactionPut, options);
+    const stored = this.#kv.storedKey(key);
+    const name = latin1Of(stored);
+    this.#run.reserve([name]);
+    if (value === undefined)
+      throw invalidArgument('value', 'is undefined. To delete, call tx.delete');
+    const received = this.#findReceived(name, value);
+    const original =
+      (received?.original as Original<V>) ?? this.#editor.read(codec, stored, undefined);
+    const write = this.#editor.write(original, value, this.#lifetime(name, options ?? {}));
+    this.#setWrite(name, write ?? received?.write);
+  }
+
+  delete(key: Key, extra?: unknown): void {
+    reportExtra(this.#kv.parts.connection, 'tx.delete', extra);
+    const name = latin1Of(this.#kv.storedKey(key));
+    const { reads } = this.#run;
+    this.#run.reserve([name]);
+    this.#received.delete(name);
+    const isAbsent = reads.has(name) && reads.get(name) === undefined;
+    this.#setWrite(name, isAbsent ? undefined : { kind: 'delete' });
+  }
+
+  add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
+    const insert = insertInto(this.#kv, 'queue', queue, data, options);
+    this.#run.reserve([], options.id === undefined ? 1 : 2);
+    this.#run.inserts.push(insert);
+  }
+
+  append<E>(stream: Stream<E>, events: readonly E[], options?: never): void {
+    if (options !== undefined) {
+      const advice = 'For expected, use the conditional form, kv.transaction().append(...)';
+      throw invalidArgument('options', `tx.append takes none. ${advice}`);
+    }
+    const insert = insertInto(this.#kv, 'stream', stream, events, {});
+    this.#run.reserve([], 1);
+    this.#run.inserts.push(insert);
+  }
+
+  /** Not part of the type. It tells users of plain JavaScript what to do instead. */
+  scan(): never {
+    const advice = 'Scan before the transaction, and read the keys that you found with tx.getMany';
+    throw invalidArgument('tx.scan', `a transaction cannot scan. ${advice}`);
+  }
+
+  async #get(key: Uint8Array): Promise<V | undefined> {
+    const name = latin1Of(key);
+    const write = this.#run.writes.get(name);
+    const held = write === undefined ? await this.#run.read(name) : asPut(write);
+    const original = this.#editor.read(this.#kv.parts.codec, key, held);
+    const received = { original: original as Original, write };
+    if (this.#received.get(name)?.push(received) === undefined)
+      this.#received.set(name, [received]);
+    return original.value;
+  }
+
+  /** Finds the value that `value` is an update of. A put through another codec replaces the value. */
+  #findReceived(name: string, value: V): Received | undefined {
+    const { codec } = this.#kv.parts;
+    const format = jsonFormatOf(codec) ?? codec;
+    const candidates = this.#received
+      .get(name)
+      ?.filter(({ original }) => (jsonFormatOf(original.codec) ?? original.codec) === format);
+    return candidates?.findLast(({ original }) => original.value === value) ?? candidates?.at(-1);
+  }
+
+  #lifetime(name: string, options: TransactionPutOptions): TransactionPutOptions {
+    const { keepTtl = false } = options;
+    const lifetime = this.#kv.checkLifetime(options);
+    checkFlag('keepTtl', keepTtl);
+    if (!keepTtl) return lifetime;
+    const { reads, writes } = this.#run;
+    if (!reads.has(name) && !writes.has(name))
+      throw invalidArgument('keepTtl', 'needs the current expiry. Read the key with tx.get first');
+    const held = writes.has(name) ? asPut(writes.get(name)) : reads.get(name);
+    return expires(held)
+      ? { keepTtl, ttlMs: held?.ttlMs, expiresAtMs: held?.expiresAtMs }
+      : lifetime;
+  }
+
+  #setWrite(name: string, write: PartWrite | undefined): void {
+    if (write === undefined) this.#run.writes.delete(name);
+    else this.#run.writes.set(name, write);
+  }
+}

@@ -1,0 +1,85 @@
+import { KvError } from '../../../core/errors.js';
+import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
+import { enqueue, isQueued } from '../../key-queues/key-queues.js';
+import type { RetryContext } from '../../key-queues/retry-context.js';
+import type { RequestOutcome } from '../../linearizable.js';
+import { checkOptions, KNOWN } from '../../requests/known-options.js';
+import { OutcomeQuestion, PromisedResult } from '../../requests/requests.js';
+import { throwIfFired } from '../../requests/signals.js';
+import type { TransactionCallback, TransactionOptions } from '../transaction-types.js';
+import type { Transactor } from '../transactor.js';
+import { CallbackRun } from './callback-run.js';
+import { CallbackContext } from './context.js';
+import { PendingCommit } from './pending-commit.js';
+import { SHARED_COMMITS, type QueuedTransaction } from './shared-commit.js';
+
+/**
+ * Implements `kv.transaction(callback)`. The callback first runs without waiting for other calls,
+ * which shows the keys that it uses. The transaction then takes its turn in the queues of those keys.
+ */
+export async function runTransaction<V, T>(
+  kv: Transactor<V>,
+  callback: TransactionCallback<V, T>,
+  options: TransactionOptions = {},
+): Promise<T> {
+  checkOptions(kv.parts.connection, 'transaction', KNOWN.deadline, options);
+  return kv.call(options, async (retry) => {
+    const startRun = (source: PendingCommit) =>
+      new CallbackRun<T>(retry, source, (run) => callback(new CallbackContext(kv, run)));
+    const firstReads = new PendingCommit();
+    const run = startRun(firstReads);
+    await run.ended;
+    if (run.failure) throw run.failure;
+    if (!run.hasWrites) {
+      const { reads } = run;
+      if (reads.size <= 1 || (await firstReads.isCurrent(retry, reads.keys()))) return run.result();
+      retry.conflicts++;
+    }
+    const isFresh = run.hasWrites && !isQueued(retry.connection, [...run.reads.keys()]);
+    const transaction = { run, firstReads: isFresh ? firstReads : undefined, startRun };
+    while (!(await takeTurn(retry, transaction)));
+    return transaction.run.result();
+  });
+}
+
+/** Returns whether the latest run counts. If not, it has had no effect, and never will. */
+async function takeTurn(retry: RetryContext, transaction: QueuedTransaction): Promise<boolean> {
+  const { reads, writes, inserts } = transaction.run;
+  const names = [...reads.keys(), ...writes.keys()];
+  for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
+  if (names.length === 0) names.push(retry.connection.randomId());
+  try {
+    return (await enqueue(retry, names, SHARED_COMMITS, transaction)) === 'done';
+  } catch (error) {
+    if (!(error instanceof KvError) || error.requestId === undefined) throw error;
+    return resolveUnknown(retry, error, error.requestId);
+  }
+}
+
+/**
+ * Finds out whether a commit without a response has taken effect. The question also stops a commit
+ * that has not, so it is then safe to try again. Throws `error` if the cluster cannot tell.
+ */
+async function resolveUnknown(
+  retry: RetryContext,
+  error: KvError,
+  requestId: string,
+): Promise<boolean> {
+  const outcome = await askOutcome(retry, requestId).catch(() => undefined);
+  if (outcome === undefined || outcome.result === 'forgotten') throw error;
+  if (outcome.result === 'applied') return true;
+  await retry.backOff();
+  if (!retry.isOver()) return false;
+  throw new KvError(error.code, `${error.message} (nothing was written)`, { cause: error });
+}
+
+async function askOutcome(retry: RetryContext, requestId: string): Promise<RequestOutcome> {
+  const { connection, plan, leftMs } = retry;
+  connection.checkOpen(true);
+  throwIfFired(plan.signal);
+  // Most outcomes become unknown at the deadline, so the question may take a little longer.
+  const timeoutMs = Math.max(leftMs, Math.min(plan.timeoutMs, LONG_SILENCE_MS));
+  const result = new PromisedResult<RequestOutcome>();
+  connection.start(new OutcomeQuestion(connection, requestId, { ...plan, timeoutMs }, result));
+  return result.promise;
+}

@@ -1,0 +1,134 @@
+import { latin1Of } from '../../../core/bytes.js';
+import { MAX_TRANSACTION_KEYS } from '../../../core/transactions/transaction.js';
+import type { BatchStrategy, Call, Group } from '../../key-queues/group.js';
+import { FUNCTIONS_MS } from '../../tuning.js';
+import { Commit, type CommitOutcome } from '../commit.js';
+import type { CallbackRun } from './callback-run.js';
+import { PendingCommit } from './pending-commit.js';
+
+/** A transaction whose callback has run at least once. */
+export interface QueuedTransaction<T = unknown> {
+  /** The latest run. */
+  run: CallbackRun<T>;
+  /** The reads of the first run, unless they are likely to be outdated. */
+  firstReads: PendingCommit | undefined;
+  startRun(source: PendingCommit): CallbackRun<T>;
+}
+
+/** `done` if the latest run counts. `requeue` if it must also wait for other keys. */
+export type TurnResult = 'done' | 'requeue';
+
+type TransactionCall = Call<QueuedTransaction, TurnResult>;
+type TransactionGroup = Group<QueuedTransaction, TurnResult>;
+
+/**
+ * Commits the transactions at the front of the key queues. Each one's reads are compared with the
+ * current values, including the writes of those before it, and its callback runs again if they
+ * differ. Then all share one commit, which checks every key that they read.
+ */
+export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, TurnResult> = {
+  isCommit: true,
+  startBatch(first) {
+    const reads = new Set<string>();
+    let otherKeys = 0;
+    const fits = ({ run }: QueuedTransaction): boolean => {
+      for (const name of run.reads.keys()) reads.add(name);
+      // A key that is only written is often computed from a read, and so differs for each call.
+      for (const name of run.writes.keys()) if (!run.reads.has(name)) otherKeys++;
+      otherKeys += run.insertKeys;
+      return reads.size + otherKeys <= MAX_TRANSACTION_KEYS;
+    };
+    fits(first);
+    return fits;
+  },
+  async run(group) {
+    const pending = await readKeys(group);
+    const calls = await addCalls(group, pending);
+    if (calls.length === 0) return;
+    if (pending.hasWrites) return commit(group, pending, calls);
+    if (await pending.isCurrent(group.retry)) for (const call of calls) call.done('done');
+    else group.lost();
+  },
+};
+
+/** Reads, all at once, the keys that the latest runs have read. */
+async function readKeys({ first, calls, retry }: TransactionGroup): Promise<PendingCommit> {
+  const { run, firstReads } = first.task;
+  for (const { task } of calls) task.firstReads = undefined;
+  await run.ended;
+  const names = [...new Set(calls.flatMap(({ task }) => [...task.run.reads.keys()]))];
+  const pending = firstReads ?? new PendingCommit();
+  // A snapshot succeeds even on keys that keep changing, so a call that only reads cannot starve.
+  const needsSnapshot = !firstReads && !run.hasWrites && names.length <= MAX_TRANSACTION_KEYS;
+  if (needsSnapshot) await pending.loadSnapshot(retry, names);
+  else await Promise.all(names.map((name) => pending.read(retry, name)));
+  return pending;
+}
+
+/**
+ * Adds calls in order, until the commit is full or their time is used up. The others stay in their
+ * queues, where a callback that is still running continues. Returns the calls that were added.
+ */
+async function addCalls(
+  group: TransactionGroup,
+  pending: PendingCommit,
+): Promise<TransactionCall[]> {
+  const { connection } = group.retry;
+  const added: TransactionCall[] = [];
+  const untilMs = connection.nowMs() + Math.min(FUNCTIONS_MS, group.first.functionsMs);
+  // A slow callback must not delay the commit of those before it.
+  const waitFor = ({ ended }: CallbackRun<unknown>): Promise<void> =>
+    added.length === 0
+      ? ended
+      : new Promise((resolve) => {
+          const cancel = connection.timers.after(
+            Math.max(untilMs - connection.nowMs(), 0),
+            resolve,
+          );
+          void ended.then(cancel).then(resolve);
+        });
+  for (const call of group.calls) {
+    const { task } = call;
+    if (call.isOver) continue;
+    if (!task.run.hasEnded) await waitFor(task.run);
+    if (task.run.hasEnded && !task.run.failure && !pending.agreesWith(task.run)) {
+      task.run = call.scope.runInAsyncScope(() => task.startRun(pending));
+      await waitFor(task.run);
+    }
+    const { run } = task;
+    if (run.failure) call.fail(run.failure);
+    else if (!run.hasEnded || !pending.hasRoomFor(run)) break;
+    else if (!run.hasWrites && pending.isFromSnapshot(run)) call.done('done');
+    else {
+      pending.add(run);
+      added.push(call);
+    }
+    if (connection.nowMs() > untilMs) break;
+  }
+  return added;
+}
+
+async function commit(
+  group: TransactionGroup,
+  pending: PendingCommit,
+  calls: readonly TransactionCall[],
+): Promise<void> {
+  const { retry } = group;
+  const parts = pending.parts();
+  for (const insert of pending.inserts) {
+    const { timeoutMs, signal } = retry.next();
+    parts.push(...(await insert.parts(parts, { timeoutMs, signal })));
+  }
+  const outcome = await group.write<CommitOutcome>(
+    calls.filter(({ task }) => task.run.hasWrites),
+    (plan, outlet) => new Commit(retry, parts, plan, outlet),
+  );
+  if (outcome?.kind === 'committed') return calls.forEach((call) => call.done('done'));
+  await group.backOff();
+
+  // A later run may read a key whose queue the call is not in. Other calls of this connection could
+  // then change that key before every commit.
+  const failed = outcome?.kind === 'check-failed' && outcome.part && latin1Of(outcome.part.key);
+  if (!failed || calls.some(({ names }) => names.includes(failed))) return;
+  for (const call of calls) if (call.task.run.reads.has(failed)) call.done('requeue');
+}

@@ -1,0 +1,160 @@
+import { childAt, childrenOf, type JsonNode } from './json-tree.js';
+
+export interface ItemMatches {
+  /** For each new item, the index of the old item that it came from. Undefined if it was added. */
+  readonly origins: readonly (number | undefined)[];
+  /** The old items that may have been changed or removed: there is no way to tell. */
+  readonly uncertain: readonly number[];
+}
+
+/**
+ * Traces the items of a changed array to those of the old one, so that each can keep its stored
+ * form. `read` has the old items as the callback received them, and `stored` as they are stored.
+ *
+ * An item comes from the same object, or else from an equal item. A changed copy comes from the item
+ * that has one of its unique values or was in its place, provided that the two are similar.
+ */
+export function matchItems(
+  read: readonly JsonNode[],
+  stored: readonly JsonNode[],
+  next: readonly JsonNode[],
+): ItemMatches {
+  const matcher = new ItemMatcher(read, next);
+  matcher.matchSameObjects();
+  const hasSameObjects = matcher.origins.some((origin) => origin !== undefined);
+  matcher.matchEqualItems(stored);
+  matcher.matchUniqueFields();
+  // Copies that all changed in place can look like a shift, as when 1, 2 become 2, 3.
+  if (!hasSameObjects && matcher.mayBeChangedInPlace())
+    return { origins: [], uncertain: [...read.keys()] };
+  matcher.matchPlaces();
+  return { origins: matcher.origins, uncertain: matcher.uncertain };
+}
+
+class ItemMatcher {
+  readonly origins: (number | undefined)[];
+  /** The old items that no new item has been traced to. */
+  readonly #unused: Set<number>;
+  /** The old items that a new item might come from. */
+  readonly #candidates = new Set<number>();
+
+  constructor(
+    private readonly read: readonly JsonNode[],
+    private readonly next: readonly JsonNode[],
+  ) {
+    this.origins = next.map(() => undefined);
+    this.#unused = new Set(read.keys());
+  }
+
+  get uncertain(): number[] {
+    if (this.#unmatched().length === 0) return [];
+    return [...this.#unused].filter((origin) => this.#candidates.has(origin));
+  }
+
+  matchSameObjects(): void {
+    const indexes = new Map(this.read.map(({ value }, at) => [value, at]));
+    for (const [at, item] of this.#unmatched())
+      if (isContainer(item) && item.value) this.#match(at, indexes.get(item.value));
+  }
+
+  matchEqualItems(stored: readonly JsonNode[]): void {
+    const { read, next } = this;
+    if (read.length === next.length)
+      for (const [at, { text }] of this.#unmatched())
+        if (text === read[at]?.text) this.#match(at, at);
+    const kept = groupBy(this.#unmatched(), ([, { text }]) => text);
+    for (const [text, old] of groupBy(this.#unused, (at) => (read[at] as JsonNode).text)) {
+      const equal = kept.get(text) ?? [];
+      // Items that read as equal may be stored differently. Then it matters which ones remain.
+      const isClear =
+        equal.length >= old.length || new Set(old.map((at) => stored[at]?.text)).size === 1;
+      if (isClear) equal.forEach(([at], n) => this.#match(at, old[n]));
+      else if (equal.length > 0) for (const origin of old) this.#candidates.add(origin);
+    }
+  }
+
+  /** Matches by fields such as an ID, whose value only one old item has. */
+  matchUniqueFields(): void {
+    const unmatched = this.#unmatched().filter(([, item]) => isContainer(item));
+    if (unmatched.length === 0 || this.#unused.size === 0) return;
+    const owners = new Map<string, number | undefined>();
+    for (const [at, item] of this.read.entries())
+      for (const field of fieldTexts(item)) owners.set(field, owners.has(field) ? undefined : at);
+    const pairs = unmatched.flatMap(([at, item]) => {
+      const shared = groupBy(fieldTexts(item), (field) => owners.get(field));
+      return Array.from(shared, ([origin, { length }]) => ({ at, origin, count: length }));
+    });
+    const distance = ({ at, origin = 0 }: (typeof pairs)[number]) => Math.abs(at - origin);
+    pairs.sort((a, b) => b.count - a.count || distance(a) - distance(b));
+    for (const { at, origin } of pairs) this.#matchIfSimilar(at, origin);
+  }
+
+  mayBeChangedInPlace(): boolean {
+    return (
+      this.read.length === this.next.length &&
+      this.#unmatched().some(([, item]) => isContainer(item)) &&
+      this.origins.some((origin, at) => origin !== undefined && origin !== at)
+    );
+  }
+
+  /** Pairs the remaining old and new items that follow the same item, if their numbers are equal. */
+  matchPlaces(): void {
+    const oldGaps = findGaps(this.read, (at) => (this.#unused.has(at) ? undefined : at));
+    for (const [previous, gap] of findGaps(this.next, (at) => this.origins[at])) {
+      const old = oldGaps.get(previous) ?? [];
+      if (old.length === gap.length) gap.forEach((at, n) => this.#matchIfSimilar(at, old[n]));
+      else for (const origin of old) this.#candidates.add(origin);
+    }
+  }
+
+  #unmatched(): [number, JsonNode][] {
+    return [...this.next.entries()].filter(([at]) => this.origins[at] === undefined);
+  }
+
+  /** A new item that replaces an old one must not inherit its hidden fields. */
+  #matchIfSimilar(at: number, origin: number | undefined): void {
+    if (origin === undefined || this.origins[at] !== undefined) return;
+    const fields = [...childrenOf(this.read[origin] as JsonNode)];
+    const changed = fields.filter(
+      ([name, { text }]) => childAt(this.next[at], name)?.text !== text,
+    );
+    if (changed.length <= Math.max(fields.length / 2, 1)) this.#match(at, origin);
+    else this.#candidates.add(origin);
+  }
+
+  #match(at: number, origin: number | undefined): void {
+    if (origin !== undefined && this.#unused.delete(origin)) this.origins[at] = origin;
+  }
+}
+
+/** Groups the unmatched objects and arrays by the origin of the last matched item before them. */
+function findGaps(
+  items: readonly JsonNode[],
+  originOf: (at: number) => number | undefined,
+): Map<number, number[]> {
+  let previous = -1;
+  const unmatched = items.flatMap((item, at) => {
+    previous = originOf(at) ?? previous;
+    return originOf(at) === undefined && isContainer(item) ? [{ at, previous }] : [];
+  });
+  const gaps = groupBy(unmatched, (item) => item.previous);
+  return new Map(Array.from(gaps, ([origin, gap]) => [origin, gap.map(({ at }) => at)]));
+}
+
+function isContainer({ fields, items }: JsonNode): boolean {
+  return (fields ?? items) !== undefined;
+}
+
+function fieldTexts(item: JsonNode): string[] {
+  return Array.from(childrenOf(item), ([name, { text }]) => `${JSON.stringify(name)}:${text}`);
+}
+
+/** `Map.groupBy`, which Node.js 20 lacks. */
+function groupBy<T, K>(items: Iterable<T>, keyOf: (item: T) => K): Map<K, T[]> {
+  const groups = new Map<K, T[]>();
+  for (const item of items) {
+    const key = keyOf(item);
+    if (groups.get(key)?.push(item) === undefined) groups.set(key, [item]);
+  }
+  return groups;
+}

@@ -1,0 +1,127 @@
+import { isDeepStrictEqual } from 'node:util';
+import { invalidArgument } from '../../core/errors.js';
+import { checkValue } from '../../core/limits.js';
+import type { PartWrite, ValueWithExpiry } from '../../core/transactions/transaction.js';
+import { decodeText, isThenable, type Codec } from '../codec.js';
+import type { Connection } from '../connection.js';
+import { jsonFormatOf } from '../lossy-json.js';
+import { decodeValue, encodeValue } from '../requests/entry.js';
+import { isObject } from '../requests/request-options.js';
+import type { Lifetime } from '../transactions/transaction-types.js';
+import { JsonEditor, mergeEncoded, type JsonSnapshot } from './json-editor.js';
+
+/** A value that a callback has received, and the stored value that it was decoded from. */
+export interface Original<V = unknown> {
+  readonly codec: Codec<V>;
+  readonly key: Uint8Array;
+  readonly stored: ValueWithExpiry | undefined;
+  /** The callback may change this object. */
+  readonly value: V | undefined;
+  /** Set if the codec is a built-in JSON codec. */
+  readonly snapshot?: JsonSnapshot | undefined;
+}
+
+export interface EditOptions extends Lifetime {
+  readonly keepTtl?: boolean | undefined;
+  /** Whether an equal copy of the value removes the expiry, as a changed value does. */
+  readonly copyRemovesExpiry?: boolean;
+}
+
+/**
+ * Decodes values for one run of a callback, and turns its results into writes. Every kind of
+ * read-modify-write uses it, so that what the callback leaves alone keeps its stored value.
+ */
+export class ValueEditor {
+  #json: JsonEditor | undefined;
+
+  constructor(private readonly connection: Connection) {}
+
+  read<V>(codec: Codec<V>, key: Uint8Array, stored: ValueWithExpiry | undefined): Original<V> {
+    if (stored === undefined) return { codec, key, stored, value: undefined };
+    const value = decodeCopy(codec, stored.value, key);
+    if (isThenable(value))
+      throw invalidArgument('codec', 'must give the value itself, not a promise of it');
+    const format = jsonFormatOf(codec);
+    if (format === undefined) return { codec, key, stored, value };
+    this.#json ??= new JsonEditor(this.connection.strict);
+    const snapshot = this.#json.add(value, decodeText(stored.value) as string, format);
+    return { codec, key, stored, value, snapshot };
+  }
+
+  /** Returns the write that replaces `original` with `next`, or undefined if none is needed. */
+  write<V>(
+    original: Original<V>,
+    next: V | undefined,
+    options: EditOptions,
+  ): PartWrite | undefined {
+    const { stored } = original;
+    if (next === undefined) return stored && { kind: 'delete' };
+    const value = this.#encode(original, next);
+    const keepsExpiry = options.keepTtl === true && expires(stored);
+    const { ttlMs, expiresAtMs } = keepsExpiry ? (stored as Lifetime) : options;
+    if (stored !== undefined && Buffer.compare(value, stored.value) === 0) {
+      const isCopy = options.copyRemovesExpiry === true && !Object.is(next, original.value);
+      if (keepsExpiry || !(expires(options) || (isCopy && expires(stored)))) return undefined;
+    }
+    const problem = checkValue(value.length, this.connection.limits);
+    if (problem !== undefined) throw problem;
+    return { kind: 'put', value, ttlMs, expiresAtMs };
+  }
+
+  /** Encodes `next`. The result shares no memory with it. */
+  #encode<V>(original: Original<V>, next: V): Uint8Array {
+    const { codec, stored, snapshot } = original;
+    if (stored && !isObject(next) && Object.is(next, original.value)) return stored.value;
+    const format = jsonFormatOf(codec);
+    if (format === undefined && stored && isObject(next))
+      return encodeWithCustomCodec(original, stored.value, next, this.connection.strict);
+    const merged = format && this.#json?.encode(codec, format, snapshot, next);
+    return merged === undefined ? new Uint8Array(encodeValue(codec, next)) : Buffer.from(merged);
+  }
+}
+
+export function expires(lifetime: Lifetime | undefined): boolean {
+  return (lifetime?.expiresAtMs ?? lifetime?.ttlMs) !== undefined;
+}
+
+/** Decodes a copy, because a codec may return the bytes themselves for the callback to change. */
+function decodeCopy<V>(codec: Codec<V>, bytes: Uint8Array, key: Uint8Array): V {
+  return decodeValue(codec, Buffer.from(bytes), key);
+}
+
+/**
+ * A codec need not write what it has read. So the callback's changes are the difference between the
+ * encodings of its result and of the stored value, decoded again.
+ */
+function encodeWithCustomCodec<V>(
+  { codec, key, value }: Original<V>,
+  stored: Uint8Array,
+  next: V,
+  strict: boolean,
+): Uint8Array {
+  const encode = (given: V): Buffer => Buffer.from(encodeValue(codec, given));
+  const mayBeJson = /^\s*[[{]/.test(Buffer.from(stored.subarray(0, 16)).toString('latin1'));
+  if (next !== value && !mayBeJson) return encode(next);
+  const before = decodeCopy(codec, stored, key);
+  if (next === value && isEqualData(next, before)) return stored;
+  let read: Buffer;
+  try {
+    read = encode(before);
+  } catch {
+    return isDeepStrictEqual(next, before) ? stored : encode(next);
+  }
+  const encoded = encode(next);
+  if (encoded.equals(read)) return stored;
+  if (!mayBeJson || read.equals(stored)) return encoded;
+  const reencode = (bytes: Uint8Array): Buffer => encode(decodeCopy(codec, bytes, key));
+  return mergeEncoded({ stored, read, next: encoded }, reencode, strict) ?? encoded;
+}
+
+/** Whether the values are equal, and contain no instance of a class, which could hide a change. */
+function isEqualData(a: unknown, b: unknown): boolean {
+  try {
+    return isDeepStrictEqual(a, b) && isDeepStrictEqual(a, structuredClone(b));
+  } catch {
+    return false;
+  }
+}

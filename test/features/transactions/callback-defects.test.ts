@@ -1,0 +1,51 @@
+import { expect, test } from 'vitest';
+import { PendingCommit } from '../../../src/client/transactions/callback/pending-commit.js';
+import { NO_BYTES, onStage } from '../../sim/stage.js';
+import { around } from './interference.js';
+import { RecordedCallbacks } from './recorded-callbacks.js';
+
+/** Two connections run readers and writers whose keys overlap. Returns the laws that they break. */
+function brokenLaws(): Promise<string[]> {
+  return onStage(3, {}, async (stage) => {
+    const clients = [await stage.connect(), await stage.connect()];
+    const log = new RecordedCallbacks();
+    const plans = [
+      { reads: ['b', 'a'], writes: ['a'], pause: () => stage.sleep(5) },
+      { reads: ['a', 'b'], writes: ['b'], pause: () => stage.sleep(5) },
+      { reads: ['c', 'd'], writes: ['c', 'd'] },
+      { reads: ['c', 'd'], writes: [], pause: () => stage.sleep(60) },
+      { reads: ['d', 'c'], writes: ['c'], throws: true },
+      { reads: ['d', 'c'], writes: ['d'] },
+    ];
+    // Each connection writes only one of `a` and `b`, so only its checks prevent write skew.
+    await Promise.all(
+      [...plans, ...plans].map(async (plan, at) => {
+        for (let n = 0; n < 3; n++) await log.run(clients[at % 2]!, plan);
+      }),
+    );
+    expect(log.steps.filter(({ status }) => status === 'ok')).toHaveLength(36);
+    return log.judge().map(({ law }) => law);
+  });
+}
+
+test('transactions with callbacks are strictly serializable', async () => {
+  expect(await brokenLaws()).toEqual([]);
+});
+
+test.each<[string, () => void]>([
+  ['never runs a callback again', () => around(PendingCommit, 'agreesWith', () => true)],
+  [
+    'does not validate reads without a commit',
+    () => around(PendingCommit, 'isCurrent', async () => true),
+  ],
+  [
+    'checks only the keys that it writes',
+    () =>
+      around(PendingCommit, 'parts', (parts) =>
+        parts().map((part) => (part.write ? part : { ...part, expect: NO_BYTES })),
+      ),
+  ],
+])('the checker notices an SDK that %s', async (_name, plant) => {
+  plant();
+  expect(await brokenLaws()).toContain('serializable');
+});

@@ -1,0 +1,322 @@
+import { describe, expect, expectTypeOf, test } from 'vitest';
+import { Commits } from '../../../src/coordinator/transactions/commits.js';
+import { json, KvError, type Kv, type TransactionContext } from '../../../src/index.js';
+import { onStage, type Stage } from '../../sim/stage.js';
+import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
+import { around, beforeDecision, losingAnswer, refusals, withoutHedging } from './interference.js';
+
+type Tx = TransactionContext<number>;
+
+const numbers = async (stage: Stage) => (await stage.connect()).withCodec(json<number>());
+
+function scene(play: (kv: Kv<number>, stage: Stage) => Promise<void>): () => Promise<void> {
+  return () => onStage(3, {}, async (stage) => play(await numbers(stage), stage));
+}
+
+async function increment(tx: Tx, key = 'n'): Promise<number> {
+  const next = ((await tx.get(key)) ?? 0) + 1;
+  tx.put(key, next);
+  return next;
+}
+
+function countCommits(): { count: number } {
+  const commits = { count: 0 };
+  around(Commits, 'commit', (commit, given) => (commits.count++, commit(...given)));
+  return commits;
+}
+
+describe('a transaction', () => {
+  test(
+    'sees its own writes, and commits keys, jobs and events together',
+    scene(async (kv) => {
+      const titles = kv.namespace('issue/').withCodec(json<string>());
+      const [mail, log] = [kv.queue('mail'), kv.stream('log')];
+      await kv.put('old', 7);
+      const seen = await kv.transaction(async (tx) => {
+        const next = await increment(tx);
+        tx.in(titles).put(`${next}`, 'First', { ttlMs: HOUR_MS });
+        const before = tx.get('old');
+        tx.delete('old');
+        tx.add(mail, next);
+        tx.append(log, ['opened']);
+        return [
+          await before,
+          ...(await tx.getMany(['n', 'old', 'n'])),
+          await tx.in(titles).get('1'),
+        ];
+      });
+      expectTypeOf(seen).toEqualTypeOf<(string | number | undefined)[]>();
+      expect(seen).toEqual([7, 1, undefined, 1, 'First']);
+      expect(await kv.getMany(['n', 'old'])).toEqual([1, undefined]);
+      expect(await titles.getEntry('1')).toHaveProperty('expiresAtMs');
+      expect([(await mail.stats()).waiting, await log.length()]).toEqual([1, 1]);
+    }),
+  );
+
+  test(
+    'commits nothing if it throws or only reads',
+    scene(async (kv) => {
+      const commits = countCommits();
+      const thrown = new KvError('TIMED_OUT', 'of another call', { requestId: 'r' });
+      const throwing = kv.transaction(async (tx) => {
+        await increment(tx);
+        throw thrown;
+      });
+      await expect(throwing).rejects.toBe(thrown);
+      expect(await kv.transaction((tx) => tx.getMany(['n', 'm']))).toEqual([undefined, undefined]);
+      expect(commits.count).toBe(0);
+    }),
+  );
+
+  test(
+    'runs again if a key that it found absent has appeared',
+    scene(async (kv, stage) => {
+      const other = await numbers(stage);
+      const seen: unknown[] = [];
+      await kv.transaction(async (tx) => {
+        seen.push(await tx.get('rival'));
+        if (seen.length === 1) await other.put('rival', 1);
+        if (seen.at(-1) === undefined) tx.put('winner', 1);
+      });
+      expect([seen, await kv.get('winner')]).toEqual([[undefined, 1], undefined]);
+    }),
+  );
+
+  test.each(['returns', 'throws'])('that %s after inconsistent reads runs again', (ending) =>
+    scene(async (kv, stage) => {
+      const other = await numbers(stage);
+      await other.atomic(['a', 'b'], () => [10, 0]);
+      const totals: number[] = [];
+      const total = await kv.transaction(async (tx) => {
+        const a = (await tx.get('a')) ?? 0;
+        if (totals.length === 0) await other.atomic(['a', 'b'], () => [0, 10]);
+        totals.push(a + ((await tx.get('b')) ?? 0));
+        if (ending === 'throws' && totals.at(-1) !== 10) throw new Error('money has appeared');
+        return totals.at(-1);
+      });
+      expect([total, totals]).toEqual([10, [20, 10]]);
+    })(),
+  );
+
+  test(
+    'keeps an expiry on request',
+    scene(async (kv) => {
+      const { expiresAtMs } = await kv.put('n', 1, { ttlMs: HOUR_MS });
+      const keeping = kv.transaction((tx) => tx.put('n', 2, { keepTtl: true }));
+      await expect(keeping).rejects.toThrow('Read the key with tx.get first');
+      await kv.transaction(async (tx) => tx.put('n', (await tx.get('n'))! + 1, { keepTtl: true }));
+      expect(await kv.getEntry('n')).toMatchObject({ value: 2, expiresAtMs });
+      await kv.transaction(increment);
+      expect(await kv.getEntry('n')).not.toHaveProperty('expiresAtMs');
+    }),
+  );
+
+  test(
+    'fails if a read fails, even if the callback catches the error',
+    scene(async (kv) => {
+      const refusing = refusals();
+      for (const node of ['n1', 'n2', 'n3']) refusing.all.add(`${node} limit`);
+      const guessing = kv.transaction(
+        async (tx) => tx.put('n', (await tx.get('limit').catch(() => 5)) ?? 0),
+        { timeoutMs: 300 },
+      );
+      await expect(guessing).rejects.toMatchObject({ outcome: 'none' });
+      expect(await kv.get('n')).toBeUndefined();
+    }),
+  );
+
+  test(
+    'ends at its timeout or signal while its callback hangs',
+    scene(async (kv) => {
+      const hang = (tx: Tx) => increment(tx).then(() => new Promise(() => {}));
+      await expect(kv.transaction(hang, { timeoutMs: 200 })).rejects.toMatchObject({
+        code: 'TIMED_OUT',
+        outcome: 'none',
+        message: expect.stringContaining('the callback had not returned'),
+      });
+      const stop = new AbortController();
+      const cancelled = kv.transaction(hang, { signal: stop.signal });
+      stop.abort();
+      await expect(cancelled).rejects.toMatchObject({ code: 'CANCELLED', outcome: 'none' });
+      expect(await kv.transaction(increment)).toBe(1);
+    }),
+  );
+});
+
+describe('misuse of a transaction', () => {
+  const keys = (count: number) => upTo(count).map(String);
+
+  test(
+    'is reported, and writes nothing',
+    scene(async (kv) => {
+      let escaped: Tx | undefined;
+      await kv.transaction((tx) => void (escaped = tx));
+      const late: unknown[] = [];
+      const misuses: [(tx: Tx) => unknown, string][] = [
+        [(tx) => tx.getMany(keys(32)), 'can use 32 keys, but this one needs at least 33'],
+        [(tx) => tx.getMany(keys(30)).then(() => tx.add(kv.queue('q'), 1, { id: 'a' })), '33'],
+        [() => escaped?.put('n', 1), 'after its callback had ended'],
+        [() => escaped?.get('n'), 'after its callback had ended'],
+        [(tx) => void increment(tx).catch((error) => late.push(error)), 'Await every use of tx'],
+        [(tx) => (tx as unknown as Kv<number>).scan(), 'Scan before the transaction'],
+        [(tx) => tx.put('n', undefined as never), 'call tx.delete'],
+        [(tx) => tx.put('n', 1, { ttlMs: 0 }), 'ttlMs'],
+      ];
+      for (const [misuse, message] of misuses)
+        await expect(
+          kv.transaction((tx) => (tx.put('first', 1), misuse(tx))),
+        ).rejects.toMatchObject({
+          ...INVALID,
+          message: expect.stringContaining(message),
+        });
+      expect([await kv.count(''), late.length]).toEqual([0, 1]);
+    }),
+  );
+});
+
+describe('after the response to a commit is lost, a transaction', () => {
+  test.each([
+    ['before', 'INTERNAL', 5_000],
+    ['at', 'UNAVAILABLE', 400],
+  ] as const)('learns %s its deadline that it has committed', (when, code, timeoutMs) =>
+    scene(async (kv, stage) => {
+      withoutHedging();
+      const gate = losingAnswer(code);
+      const committing = kv.transaction(increment, { timeoutMs });
+      await stage.until(() => gate.isReached);
+      if (when === 'before') gate.open();
+      expect(await committing).toBe(1);
+      expect(await kv.get('n')).toBe(1);
+    })(),
+  );
+
+  test(
+    'stops a commit that is still undecided at its deadline, and says so',
+    scene(async (kv, stage) => {
+      withoutHedging();
+      const gate = beforeDecision();
+      await expect(kv.transaction(increment, { timeoutMs: 400 })).rejects.toMatchObject({
+        code: 'TIMED_OUT',
+        outcome: 'none',
+      });
+      gate.open();
+      await stage.sleep(200);
+      expect(await kv.get('n', { consistency: 'LINEARIZABLE' })).toBeUndefined();
+    }),
+  );
+
+  test(
+    'reports an unknown outcome with a request ID if no node can tell',
+    scene(async (kv, stage) => {
+      withoutHedging();
+      const gate = losingAnswer();
+      const committing = kv.transaction(increment, { timeoutMs: 400 }).catch((error) => error);
+      await stage.until(() => gate.isReached);
+      const refusing = refusals();
+      for (const node of ['n1', 'n2', 'n3']) refusing.all.add(`${node} decision`);
+      const { outcome, requestId } = await committing;
+      refusing.all.clear();
+      expect([outcome, (await kv.outcome(requestId)).result]).toEqual(['unknown', 'applied']);
+    }),
+  );
+});
+
+describe('on a hot key', () => {
+  test(
+    'all transactions of several connections commit once, and those that wait share commits',
+    scene(async (kv, stage) => {
+      const commits = countCommits();
+      const clients = [kv, await numbers(stage), await numbers(stage)];
+      const issued = await Promise.all(
+        upTo(48).map((caller) => {
+          const client = clients[caller % 3] as Kv<number>;
+          return client.transaction(async (tx) => {
+            const next = await increment(tx);
+            tx.put(`issue/${next}`, caller);
+            tx.add(client.queue('mail'), next);
+            return next;
+          });
+        }),
+      );
+      expect(await kv.getMany(issued.map((next) => `issue/${next}`))).toEqual(upTo(48));
+      expect([await kv.get('n'), (await kv.queue('mail').stats()).waiting]).toEqual([48, 48]);
+      expect(commits.count).toBeLessThan(48);
+    }),
+  );
+
+  test(
+    'a call that fails, hangs or is too large affects no other call',
+    scene(async (kv) => {
+      const queue = kv.queue<string>('large');
+      const after = (more: (tx: Tx, next: number) => unknown, timeoutMs = 5_000) =>
+        kv.transaction(async (tx) => void (await more(tx, await increment(tx))), { timeoutMs });
+      const results = await Promise.allSettled([
+        after(() => 0),
+        after(() => 0),
+        after((_, next) => next > 1 && Promise.reject(new Error('too late'))),
+        after((_, next) => next > 1 && new Promise(() => {}), 500),
+        after((tx) => tx.add(queue, 'x'.repeat(600_000))),
+        after((tx) => tx.add(queue, 'x'.repeat(600_000))),
+        after((tx) => upTo(2).forEach(() => tx.add(queue, 'x'.repeat(600_000)))),
+        after(() => 0),
+      ]);
+      expect(results.map((result) => (result as PromiseRejectedResult).reason?.message)).toEqual([
+        undefined,
+        undefined,
+        'too late',
+        expect.stringContaining('500 ms'),
+        undefined,
+        undefined,
+        expect.stringContaining('bytes in all'),
+        undefined,
+      ]);
+      expect([await kv.get('n'), (await queue.stats()).waiting]).toEqual([5, 2]);
+    }),
+  );
+
+  test.each<[string, (tx: Tx, run: number) => Promise<unknown>]>([
+    ['a writer', (tx) => increment(tx, 'a')],
+    ['a reader', (tx) => tx.getMany(['a', 'b'])],
+    [
+      'a writer that meets the key only when it runs again',
+      (tx, run) => increment(tx, run > 1 ? 'a' : 'n'),
+    ],
+  ])('%s with a slow callback does not starve behind atomic', (_name, body) =>
+    scene(async (kv, stage) => {
+      let isDone = false;
+      const busy = (async () => {
+        // oxlint-disable-next-line no-unmodified-loop-condition -- it is set below
+        while (!isDone) await kv.atomic(['a', 'b'], ([a = 0, b = 0]) => [a + 1, b - 1]);
+      })();
+      let runs = 0;
+      await kv.transaction(async (tx) => {
+        await body(tx, ++runs);
+        if (runs === 1) await kv.put('n', 5);
+        await stage.sleep(40);
+      });
+      isDone = true;
+      await busy;
+      expect(runs).toBeLessThanOrEqual(3);
+    })(),
+  );
+
+  test(
+    'callbacks that read a common key run at the same time, and once each',
+    scene(async (kv, stage) => {
+      const everyRun = upTo(8);
+      const started: number[] = [];
+      await Promise.all(
+        everyRun.map((caller) =>
+          kv.transaction(async (tx) => {
+            await tx.get('settings');
+            started.push(caller);
+            await stage.until(() => started.length >= 8);
+            await increment(tx, `own/${caller}`);
+          }),
+        ),
+      );
+      expect(started.toSorted((a, b) => a - b)).toEqual(everyRun);
+      expect(await all(kv.scan())).toHaveLength(8);
+    }),
+  );
+});

@@ -1,0 +1,295 @@
+import * as v from 'valibot';
+import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
+import { json, jsonCodec, type Codec, type Kv } from '../../../src/index.js';
+import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
+import { HOUR_MS, INVALID } from '../../support/shared-store.js';
+
+let store: TestStore;
+let namespaces = 0;
+beforeAll(async () => {
+  store = await startTestStore({ strict: true });
+});
+afterAll(() => store.close());
+afterEach(() => void vi.restoreAllMocks());
+
+const fresh = (kv = store.kv): Kv<string> =>
+  kv.with({ timeoutMs: 40_000 }).namespace(`${namespaces++}/`);
+
+// oxlint-disable-next-line typescript/no-explicit-any
+type Loose = any;
+type Update = (value: Loose) => Loose;
+
+const FORMS: Record<string, (kv: Kv<Loose>, update: Update) => Promise<unknown>> = {
+  'atomic of one key': (kv, update) => kv.atomic('k', update),
+  'atomic of several keys': (kv, update) =>
+    kv.atomic(['k', 'other'], ([value]: Loose[]) => [update(value), undefined]),
+  transaction: (kv, update) => kv.transaction(async (tx) => tx.put('k', update(await tx.get('k')))),
+  saga: async (kv, update) => {
+    const steps = [{ name: 'step', run: ({ tx }: Loose) => tx.update('k', update) }];
+    const result = await kv.saga('saga', steps, { retries: 0 }).run('run', 0);
+    if (result.state !== 'done') throw new Error(result.error);
+  },
+};
+
+const converted = <T>(convert: (stored: Loose) => T) => v.pipe(v.any(), v.transform(convert));
+const cents = converted((price: number) => price / 100);
+const visitor = (fields: v.ObjectEntries = {}) => json(v.object({ visits: v.number(), ...fields }));
+const visit: Update = (value) => ({ ...value, visits: value.visits + 1 });
+const cart = json(v.object({ items: v.array(v.object({ sku: v.string(), price: cents })) }));
+const customCodec = (decode: Update, encode: Update = (value) => value): Codec<unknown> => ({
+  name: 'custom',
+  encode: (value) => jsonCodec.encode(encode(value)),
+  decode: (bytes) => decode(jsonCodec.decode(bytes)),
+});
+
+async function storedAfter(stored: string, codec: Codec<Loose>, update: Update, kv = fresh()) {
+  await kv.put('k', stored);
+  await kv.withCodec(codec).atomic('k', update);
+  return kv.get('k');
+}
+
+describe.each(Object.entries(FORMS))('%s', (_name, run) => {
+  const stored = '{ "id": 9007199254740993, "price": 1999, "visits": 0, "plan": "pro" }';
+  const codec = visitor({ id: v.number(), price: cents, theme: v.optional(v.string(), 'dark') });
+
+  test('keeps the converted, unknown, absent and 64-bit fields beside a changed one', async () => {
+    const kv = fresh();
+    await kv.put('k', stored);
+    await run(kv.withCodec(codec), visit);
+    expect(await kv.get('k')).toBe('{"visits":1,"id":9007199254740993,"price":1999,"plan":"pro"}');
+  });
+
+  test('does not write an untouched value, which so keeps its version and expiry', async () => {
+    const kv = fresh();
+    await kv.put('k', stored, { ttlMs: HOUR_MS });
+    const before = await kv.getEntry('k');
+    await run(kv.withCodec(codec), (value) => value);
+    expect(await kv.getEntry('k')).toEqual(before);
+  });
+});
+
+describe('an update keeps', () => {
+  test.each<[string, string, Codec<Loose>, Update, string]>([
+    [
+      'the digits of numbers that JavaScript would print differently',
+      '{"visits":0,"a":[1.0,1e400,-0,0.12345678901234567890123]}',
+      jsonCodec,
+      visit,
+      '{"visits":1,"a":[1.0,1e400,-0,0.12345678901234567890123]}',
+    ],
+    [
+      'the digits of an ID that it copies to another field',
+      '{"id":9007199254740993}',
+      jsonCodec,
+      ({ id }) => ({ ids: [id] }),
+      '{"ids":[9007199254740993]}',
+    ],
+    [
+      'fields that the schema turns into a Date, a Set, a BigInt or a Buffer',
+      '{"visits":0,"at":"2026-01-01","tags":["a"],"n":"12","b":"AQ=="}',
+      visitor({
+        at: converted((text) => new Date(text)),
+        tags: converted((tags) => new Set(tags)),
+        n: converted(BigInt),
+        b: converted((text) => Buffer.from(text, 'base64')),
+      }),
+      visit,
+      '{"visits":1,"at":"2026-01-01","tags":["a"],"n":"12","b":"AQ=="}',
+    ],
+    [
+      'fields with awkward names and texts',
+      '{"visits":0,"__proto__":{"a":"\\\\"},"":"\\"}],:"}',
+      visitor(),
+      visit,
+      '{"visits":1,"__proto__":{"a":"\\\\"},"":"\\"}],:"}',
+    ],
+    [
+      'the hidden fields of array items that it removes others from, copies and reorders',
+      '{"items":[{"sku":"a","price":100,"n":1},{"sku":"b","price":200,"n":2},{"sku":"c","price":300,"n":3}]}',
+      cart,
+      ({ items: [a, , c] }) => ({ items: [{ ...c, note: 'x' }, a] }),
+      '{"items":[{"sku":"c","price":300,"note":"x","n":3},{"sku":"a","price":100,"n":1}]}',
+    ],
+    [
+      'the stored form of an object that it moves',
+      '{"now":{"price":100,"n":1},"past":[]}',
+      json(
+        v.object({
+          now: v.nullable(v.object({ price: cents })),
+          past: v.array(v.object({ price: cents })),
+        }),
+      ),
+      ({ now }) => ({ now: null, past: [now] }),
+      '{"now":null,"past":[{"price":100,"n":1}]}',
+    ],
+    [
+      'unknown fields while the schema upgrades the record',
+      '{"name":"Ada","plan":"pro"}',
+      json(
+        v.union([
+          v.object({ layout: v.literal(2), title: v.string() }),
+          v.pipe(
+            v.object({ name: v.string() }),
+            v.transform(({ name }) => ({ layout: 2, title: name })),
+          ),
+        ]),
+      ),
+      (value) => ({ ...value, title: 'Grace' }),
+      '{"layout":2,"title":"Grace","name":"Ada","plan":"pro"}',
+    ],
+    [
+      'the right items of an array that the schema sorts',
+      '["b","c","a"]',
+      json(converted((tags: string[]) => tags.toSorted())),
+      (tags) => tags.slice(1),
+      '["b","c"]',
+    ],
+    [
+      'the fields that a custom JSON codec omits',
+      '{"visits":0,"id":9007199254740993,"plan":"pro"}',
+      customCodec(({ visits, id }) => ({ visits, id })),
+      visit,
+      '{"visits":1,"id":9007199254740993,"plan":"pro"}',
+    ],
+    [
+      'nothing of an envelope that a custom codec replaces',
+      '{"offset":1,"data":5}',
+      customCodec(
+        ({ offset, data }) => ({ visits: data - offset }),
+        ({ visits }) => ({ offset: 7, data: visits + 7 }),
+      ),
+      visit,
+      '{"offset":7,"data":12}',
+    ],
+  ])('%s', async (_name, stored, codec, update, expected) => {
+    expect(await storedAfter(stored, codec, update)).toBe(expected);
+  });
+
+  test('an untouched value whose codec never writes the same bytes twice', async () => {
+    let nonce = 0;
+    const codec = customCodec(
+      ({ data }) => data,
+      (data) => ({ nonce: ++nonce, data }),
+    );
+    const stored = '{"nonce":0,"data":{"a":1}}';
+    expect(await storedAfter(stored, codec, (value) => value)).toBe(stored);
+  });
+
+  test('whole records when it swaps keys, but copies no hidden field to another schema', async () => {
+    const kv = fresh();
+    const users = kv.withCodec(visitor());
+    await kv.putMany([
+      ['a', '{"visits":1,"secret":"a"}'],
+      ['b', '{"visits":1,"secret":"b"}'],
+    ]);
+    await users.atomic(['a', 'b', [kv.withCodec(jsonCodec), 'public']], ([a, b]) => [b, a, a]);
+    expect(await kv.getMany(['a', 'b', 'public'])).toEqual([
+      '{"visits":1,"secret":"b"}',
+      '{"visits":1,"secret":"a"}',
+      '{"visits":1}',
+    ]);
+  });
+
+  test('the IDs of two keys that round to the same number', async () => {
+    const kv = fresh();
+    const ids = ['9007199254740992', '9007199254740993'];
+    await kv.putMany(ids.map((id) => [id, `{"id":${id},"visits":0}`]));
+    await kv.withCodec(jsonCodec).atomic(ids, (values) => values.map(visit));
+    expect(await kv.getMany(ids)).toEqual(ids.map((id) => `{"id":${id},"visits":1}`));
+  });
+
+  test('the expiry of an earlier put of the same saga step or transaction', async () => {
+    const kv = fresh();
+    const run = ({ tx }: Loose) => {
+      tx.put('saga', 'v', { ttlMs: HOUR_MS });
+      tx.update('saga', (value: string) => value);
+    };
+    await kv.saga('s', [{ name: 'step', run }]).run('run', 0);
+    await kv.transaction(async (tx) => {
+      tx.put('transaction', 'v', { ttlMs: HOUR_MS });
+      tx.put('transaction', (await tx.get('transaction')) as string);
+    });
+    for (const entry of await kv.snapshot(['saga', 'transaction']))
+      expect(entry).toMatchObject({ value: 'v', expiresAtMs: expect.any(Number) });
+  });
+});
+
+describe('an update fails without writing, and names the field,', () => {
+  const hidingItems = json(v.array(v.object({ n: v.number() })));
+  const shifted: Update = (items) => items.map(({ n }: Loose) => ({ n: n + 1 }));
+
+  test.each<[string, string, Codec<Loose>, Update, string]>([
+    [
+      'if it is unclear which of two rounded IDs remains',
+      '{"ids":[9007199254740992,9007199254740993]}',
+      jsonCodec,
+      ({ ids }) => ({ ids: ids.slice(1) }),
+      'value.ids[',
+    ],
+    [
+      'if it would have to store a converted default',
+      '{}',
+      json(
+        v.object({
+          plan: v.optional(v.object({ price: cents, seats: v.number() }), { price: 500, seats: 1 }),
+        }),
+      ),
+      ({ plan }) => ({ plan: { ...plan, seats: 2 } }),
+      'value.plan.price was not changed',
+    ],
+    [
+      'if the schema would ignore the change',
+      '{"first":"Ada","last":"King"}',
+      json(converted(({ first, last }) => ({ name: `${first} ${last}` }))),
+      () => ({ name: 'Grace Hopper' }),
+      'value.name cannot be changed',
+    ],
+    [
+      'if it adds to a Set that the schema made',
+      '{"visits":0,"tags":[]}',
+      visitor({ tags: converted((tags) => new Set(Object.values(tags))) }),
+      (value) => (value.tags.add('a'), value),
+      'value.tags is a Set',
+    ],
+    [
+      'if the schema filters out items of the changed array',
+      '["a","new kind"]',
+      json(converted((kinds: string[]) => kinds.filter(({ length }) => length === 1))),
+      (kinds) => [...kinds, 'b'],
+      'value[1] is stored but unknown',
+    ],
+    [
+      'if a new array item might be a changed copy of one with unknown fields',
+      '{"items":[{"sku":"a","price":100,"gift":true}]}',
+      cart,
+      () => ({ items: [{ sku: 'b', price: 200 }] }),
+      'value.items[0].gift is stored but unknown',
+    ],
+    [
+      'if items with unknown fields cannot be told apart',
+      '[{"n":1,"h":"a"},{"n":2,"h":"b"}]',
+      hidingItems,
+      shifted,
+      'value[0].h is stored but unknown',
+    ],
+  ])('%s', async (_name, stored, codec, update, message) => {
+    const kv = fresh();
+    await expect(storedAfter(stored, codec, update, kv)).rejects.toMatchObject({
+      ...INVALID,
+      message: expect.stringContaining(message),
+    });
+    expect(await kv.get('k')).toBe(stored);
+  });
+
+  test('except that without strict, an unknown field is dropped with a warning', async () => {
+    const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
+    await using lenient = await store.connect({ strict: false });
+    const stored = '[{"n":1,"h":"a"},{"n":2,"h":"b"}]';
+    expect(await storedAfter(stored, hidingItems, shifted, fresh(lenient))).toBe(
+      '[{"n":2},{"n":3}]',
+    );
+    expect(warn.mock.calls).toMatchObject([
+      [expect.stringContaining('value[0].h'), { code: 'QUORATE_LOSSY_JSON' }],
+    ]);
+  });
+});
