@@ -110,11 +110,15 @@ export class KeyvQuorate {
     // To clear a namespace, keyv 6 lists its keys without a look at any value.
     let toClear: string[] | undefined = prefix ? [] : undefined;
     const entries = await order.scan(async () => values.scan({ prefix }));
-    for await (const { keyText, value } of entries) {
+    for await (const entry of entries) {
+      const { keyText } = entry;
       if (keyText.startsWith(`${prefix}::`)) toClear?.push(keyText);
-      const get = (): unknown => ((toClear = undefined), value);
-      const entry = [keyText, value] as [string, Awaited<T>];
-      yield toClear === undefined ? entry : Object.defineProperty(entry, 1, { get });
+      const get = (): unknown => ((toClear = undefined), entry.value);
+      const pair = [keyText, toClear === undefined ? entry.value : undefined] as [
+        string,
+        Awaited<T>,
+      ];
+      yield toClear === undefined ? pair : Object.defineProperty(pair, 1, { get });
     }
     if (toClear !== undefined) this.#expectDeletes(toClear.toReversed(), []);
   }

@@ -7,7 +7,14 @@ import { Batch } from './bulk/batch.js';
 import { batchResults, checkItem, prepareItem } from './bulk/batch-item.js';
 import { bytesCodec, jsonCodec, type Codec } from './codec.js';
 import { counterCodec, counterOf } from './atomic/counter.js';
-import { checkCodec, decodeValue, encodeValue, entryOf, keyEntryOf } from './requests/entry.js';
+import {
+  checkCodec,
+  decodeValue,
+  encodeValue,
+  entryOf,
+  keyEntryOf,
+  setUndecodable,
+} from './requests/entry.js';
 import { expectationBytes } from './requests/expect.js';
 import { ItemIterator } from './bulk/item-iterator.js';
 import { iterable, named, throwFirst } from './requests/items.js';
@@ -255,11 +262,16 @@ export class Keyspace<V> implements Kv<V> {
   scan(options: ScanOptions & { readonly keysOnly: true }): AsyncIterable<Entry<undefined>>;
   scan(options: ScanOptions): AsyncIterable<Entry<V | undefined>>;
   scan(options: ScanOptions = {}): AsyncIterable<Entry<V | undefined>> {
-    return new ItemIterator(this.#scan(copyOptions(options)), ({ key, record, fields }) =>
-      fields === undefined
-        ? keyEntryOf(ownKey(this.#prefix, key), record)
-        : entryOf(ownKey(this.#prefix, key), decodeValue(this.#codec, fields.value, key), fields),
-    );
+    return new ItemIterator(this.#scan(copyOptions(options)), ({ key, record, fields }) => {
+      const own = ownKey(this.#prefix, key);
+      if (fields === undefined) return keyEntryOf(own, record);
+      try {
+        return entryOf(own, decodeValue(this.#codec, fields.value, key), fields);
+      } catch (error) {
+        // Throwing here would make all later keys unreachable.
+        return setUndecodable(entryOf(own, undefined, fields), error);
+      }
+    });
   }
 
   /** Checks the options only when the iteration begins. */

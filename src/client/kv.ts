@@ -202,7 +202,8 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   /**
    * Iterates over entries in the byte order of their keys, prefetching the next page while you
    * read. Concurrent writes may or may not be included. If the Kv defaults to LINEARIZABLE, the
-   * scan uses QUORUM.
+   * scan uses QUORUM. A value that the codec cannot decode does not end the scan: reading that
+   * entry's `value` throws.
    * @throws NOT_SUPPORTED if you request LINEARIZABLE, or WRONG_CLUSTER if the cluster is replaced
    * during the scan.
    */

@@ -185,6 +185,10 @@ export interface Entry<V> {
    * INVALID_ARGUMENT, and copies of the entry omit it.
    */
   readonly keyText: string;
+  /**
+   * The value. If a scan or watch cannot decode it, reading this property throws the codec's error,
+   * and copies of the entry omit it.
+   */
   readonly value: V;
   readonly version: Version;
   /** The expiry time in Unix milliseconds, if the value has one. */

@@ -65,6 +65,22 @@ export function entryOf<V>(
   return new StoredEntry(key, value, changedAt(fields), fields.expiresAtMs, receipt);
 }
 
+/**
+ * Makes reading `value` throw `error`. The property is not enumerable, so the entry can still be
+ * logged and copied.
+ */
+export function setUndecodable<T extends { readonly value?: unknown }>(
+  entry: T,
+  error: unknown,
+): T {
+  return Object.defineProperty(entry, 'value', {
+    enumerable: false,
+    get() {
+      throw error;
+    },
+  });
+}
+
 /** An entry of a scan with `keysOnly`, from the head of its record. */
 export function keyEntryOf(key: Uint8Array, head: Uint8Array): Entry<undefined> {
   return new StoredEntry(key, undefined, changedOf(head), expiryOf(head), undefined);

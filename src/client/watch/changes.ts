@@ -2,7 +2,7 @@ import { changedOf, expiryOf, isTombstone, versionOf } from '../../core/records/
 import { compareVersions, higherVersion, type Version } from '../../core/records/version.js';
 import { nameOfKey } from '../../core/watch/range-table.js';
 import type { ScannedRecord } from '../bulk/scan.js';
-import { decodeValue, setKeyText } from '../requests/entry.js';
+import { decodeValue, setKeyText, setUndecodable } from '../requests/entry.js';
 import type { KeyspaceParts } from '../sessions/session-kv.js';
 import type { WatchChange } from './change.js';
 import { Delivered } from './delivered.js';
@@ -107,11 +107,7 @@ export class Changes<V> {
       change.value = fields && decodeValue(this.parts.codec, fields.value, key);
     } catch (error) {
       // If the watch threw, one bad value would end it again after every restart.
-      Object.defineProperty(change, 'value', {
-        get() {
-          throw error;
-        },
-      });
+      setUndecodable(change, error);
     }
     return change;
   }

@@ -66,6 +66,14 @@ test('keyv 6: namespaces share an adapter, and clear takes only its own keys', a
   expect(await adapter.delete('a::1')).toBe(false);
 });
 
+test('keyv 6: clear removes a value that is not JSON', async () => {
+  const adapter = await keyv6With('damaged/', ['a::1', 'a::2']);
+  await at.kv.put('damaged//a::1', 'False');
+  await expect(all(adapter.iterator())).rejects.toThrow('not JSON');
+  await clearAsKeyv6(adapter, 'a');
+  expect(await all(adapter.iterator())).toEqual([]);
+});
+
 test('keyv 6: the deletes of a clear travel together, and it fails if they do', async () => {
   const kv = await at.connect({ nodes: ['n1'] });
   const adapter = await keyv6With('together/', ['a::1', 'a::2', 'a::3'], kv);

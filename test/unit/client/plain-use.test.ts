@@ -1,4 +1,5 @@
 import { readFileSync } from 'node:fs';
+import { inspect } from 'node:util';
 import * as v from 'valibot';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { bytesCodec, ERROR_CODES, json, type Kv, type ScanOptions } from '../../../src/index.js';
@@ -121,7 +122,7 @@ test('the fencing token of a lock or leadership survives a spread and JSON', asy
 test.each<[string, (kv: Kv<number>) => Promise<unknown>]>([
   ['get', (kv) => kv.get('bad')],
   ['getMany', (kv) => kv.getMany(['bad'])],
-  ['scan', (kv) => all(kv.scan())],
+  ['scan', async (kv) => (await all(kv.scan()))[0]?.value],
   ['cas', (kv) => kv.cas('bad', { expect: 'absent' }, 1)],
   ['atomic', (kv) => kv.atomic('bad', () => 1)],
   ['atomic of several keys', (kv) => kv.atomic(['bad'], () => [1])],
@@ -154,6 +155,28 @@ describe('a scan', () => {
     const scan = kv.scan(reused);
     reused.after = 'changed';
     expect((await all(scan)).map(({ keyText }) => keyText).join(' ')).toBe(keys);
+  });
+
+  test('continues after a value that does not decode, which throws only when it is read', async () => {
+    const kv = fresh();
+    await kv.putMany(Object.entries({ a: 'true', b: 'False', c: 'false' }));
+    const [a, bad, c] = await all(kv.withCodec(json<boolean>()).scan());
+    expect([{ ...a }, { ...c }]).toMatchObject([{ value: true }, { value: false }]);
+    expect(() => bad?.value).toThrow(/not JSON.*key "\d+\/b"/);
+    expect(Object.keys({ ...bad })).toEqual(['key', 'version', 'keyText']);
+    for (const logged of [inspect(bad), JSON.stringify(bad)]) expect(logged).toContain('keyText');
+  });
+
+  test('lets a merging map replace or delete a value that does not decode', async () => {
+    const kv = fresh();
+    const map = kv.mergingMap<number>('m');
+    for (const field of 'ab') await map.set(field, 1);
+    for (const { key } of await all(kv.scan())) await kv.put(key, 'False');
+    await expect(map.get('a')).rejects.toThrow('not JSON');
+    await expect(map.entries()).rejects.toThrow('not JSON');
+    await map.set('a', 2);
+    await map.delete('b');
+    expect(await map.entries()).toEqual(new Map([['a', 2]]));
   });
 
   test('works where the default is LINEARIZABLE, but not if it asks for that level', async () => {
