@@ -101,7 +101,7 @@ export const KNOWN = {
   ]),
   prefix: namesOf<PrefixOptions>()([...REQUEST, 'pageSize', 'onProgress', 'from']),
   watch: namesOf<ExpiryWatchOptions>()([...WATCH, 'from', 'keysOnly', 'expiry']),
-  cached: namesOf<CachedOptions>()([...WATCH, 'timeoutMs', 'onChange']),
+  cached: namesOf<CachedOptions>()([...WATCH, 'timeoutMs', 'serveStale', 'onChange', 'onError']),
 
   cas: namesOf<CasOptions<unknown>>()(
     ['expect', ...LIFETIME, ...DEADLINE, 'receipt', 'version'],

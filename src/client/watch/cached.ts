@@ -6,8 +6,8 @@ import type { KeyspaceParts } from '../sessions/session-kv.js';
 import { callGuarded, guardedController } from '../reason.js';
 import { decodeValue } from '../requests/entry.js';
 import { checkOptions, KNOWN } from '../requests/known-options.js';
-import { checkFunction, checkInteger, isObject } from '../requests/request-options.js';
-import type { Cached, CachedOptions, WatchChange } from './change.js';
+import { checkFlag, checkFunction, checkInteger, isObject } from '../requests/request-options.js';
+import type { Cached, CachedOptions, PutChange, WatchChange } from './change.js';
 
 /**
  * Reads hide a value as soon as the local clock says that it has expired, and `onChange` must agree
@@ -17,14 +17,19 @@ const SWEEP_MS = 100;
 const MAX_START_MS = 86_400_000;
 
 interface Held<V> {
-  readonly bytes: Uint8Array;
+  /** The value to serve. Undefined if the stored one is undecodable and no good one came before. */
+  readonly bytes: Uint8Array | undefined;
+  /** When the local clock hides the value. With `serveStale` it never does. */
   readonly expiresAtMs: number | undefined;
+  /** The stored value, if it was reported to `onError`. Renewals and resets deliver it again. */
+  readonly undecodable?: Uint8Array;
   /** Whether `onChange` was last told that the key has a value. After an expiry, true until the next sweep. */
   isKnown: boolean;
   /** The value, unless it is an object. A caller that changed an object would change the copy. */
   decoded?: V;
 }
 
+type Settings<V> = Pick<CachedOptions<V>, 'serveStale' | 'onChange' | 'onError'>;
 type Changes = AsyncIterableIterator<WatchChange<Uint8Array>>;
 
 /** Resolves when the copy is complete. `kv` has the keys of `parts`. */
@@ -35,11 +40,14 @@ export async function cachedOf<V>(
 ): Promise<Cached<V>> {
   const { connection } = parts;
   checkOptions(connection, 'cached', KNOWN.cached, options);
-  const { prefix, gte, lt, key, consistency, signal, timeoutMs, onChange } = options;
+  const { prefix, gte, lt, key, consistency, signal, timeoutMs } = options;
+  const { serveStale = false, onChange, onError } = options;
   if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 1, MAX_START_MS);
   if (onChange !== undefined) checkFunction('onChange', onChange);
+  if (onError !== undefined) checkFunction('onError', onError);
+  checkFlag('serveStale', serveStale);
   const changes = kv.watch({ prefix, gte, lt, key, consistency, signal, expiry: true }) as Changes;
-  const cache = new Cache(changes, parts, onChange);
+  const cache = new Cache(changes, parts, { serveStale, onChange, onError });
   let cancelTimer: (() => void) | undefined;
   await new Promise<void>((resolve, reject) => {
     cache.follow(resolve).catch(reject);
@@ -66,19 +74,22 @@ class Cache<V> implements Cached<V> {
   readonly #ended = guardedController();
   readonly #changes: Changes;
   readonly #parts: KeyspaceParts<V>;
-  readonly #onChange: CachedOptions<V>['onChange'];
+  readonly #settings: Settings<V>;
 
-  constructor(changes: Changes, parts: KeyspaceParts<V>, onChange: CachedOptions<V>['onChange']) {
+  constructor(changes: Changes, parts: KeyspaceParts<V>, settings: Settings<V>) {
     this.#changes = changes;
     this.#parts = parts;
-    this.#onChange = onChange;
+    this.#settings = settings;
   }
 
   async follow(onResolved: () => void): Promise<void> {
     // After a reset, readers keep the old map until the new one is complete.
     let entries = new Map<string, Held<V>>();
+    const { serveStale, onChange } = this.#settings;
     const stopSweeps =
-      this.#onChange && this.#parts.connection.timers.every(SWEEP_MS, () => this.#sweep());
+      onChange && !serveStale
+        ? this.#parts.connection.timers.every(SWEEP_MS, () => this.#sweep())
+        : undefined;
     try {
       for await (const change of this.#changes) {
         if (change.type === 'reset') {
@@ -91,10 +102,7 @@ class Cache<V> implements Cached<V> {
         } else {
           const key = decodeText(change.key);
           if (key === undefined) continue;
-          const held =
-            change.type === 'put'
-              ? { bytes: change.value, expiresAtMs: change.expiresAtMs, isKnown: false }
-              : undefined;
+          const held = change.type === 'put' ? this.#accept(key, change, entries) : undefined;
           if (!this.#alive(entries.get(key))) this.#set(entries, key, undefined);
           this.#set(entries, key, held);
         }
@@ -116,18 +124,16 @@ class Cache<V> implements Cached<V> {
     this.#checkFollows();
     const nowMs = this.#parts.connection.wallMs();
     let size = 0;
-    for (const { expiresAtMs = Infinity } of this.#entries.values())
-      if (expiresAtMs > nowMs) size++;
+    for (const held of this.#entries.values()) if (isVisible(held, nowMs)) size++;
     return size;
   }
 
   get(key: string): V | undefined {
     this.#checkFollows();
     const held = this.#alive(this.#entries.get(key));
-    if (held === undefined) return undefined;
+    if (held?.bytes === undefined) return undefined;
     if (held.decoded !== undefined) return held.decoded;
-    const { codec, prefix } = this.#parts;
-    const value = decodeValue(codec, Buffer.from(held.bytes), keyBytes(prefix, key));
+    const value = this.#decode(key, held.bytes);
     if (!isObject(value)) held.decoded = value;
     return value;
   }
@@ -158,6 +164,31 @@ class Cache<V> implements Cached<V> {
     if (this.#failure !== undefined) throw this.#failure;
   }
 
+  #decode(key: string, bytes: Uint8Array): V {
+    const { codec, prefix } = this.#parts;
+    return decodeValue(codec, Buffer.from(bytes), keyBytes(prefix, key));
+  }
+
+  /** Returns what to hold for a put, and reports an undecodable value to `onError`. */
+  #accept(key: string, put: PutChange<Uint8Array>, entries: Map<string, Held<V>>): Held<V> {
+    const { serveStale, onError } = this.#settings;
+    // With `serveStale`, only the watch's `expire` event removes a value. It follows `resolved`.
+    const expiresAtMs = serveStale ? undefined : put.expiresAtMs;
+    if (onError !== undefined) {
+      try {
+        this.#decode(key, put.value);
+      } catch (error) {
+        // During a reset, the last good value is in the map that readers still use.
+        const before = entries.get(key) ?? this.#entries.get(key);
+        if (!isSame(before?.undecodable, put.value))
+          callGuarded(() => onError(error as KvError, key), 'An onError');
+        const bytes = this.#alive(before)?.bytes;
+        return { bytes, expiresAtMs, undecodable: put.value, isKnown: false };
+      }
+    }
+    return { bytes: put.value, expiresAtMs, isKnown: false };
+  }
+
   #replaceAll(entries: Map<string, Held<V>>, isStart: boolean): void {
     const before = this.#entries;
     this.#entries = entries;
@@ -180,18 +211,19 @@ class Cache<V> implements Cached<V> {
 
   /** Calls `onChange` if the key no longer holds what it held before. Does not wait for it. */
   #tell(key: string, before: Held<V> | undefined): void {
-    const onChange = this.#onChange;
+    const { onChange } = this.#settings;
     if (onChange === undefined || this.signal.aborted) return;
     const old = before?.isKnown === true ? before.bytes : undefined;
     const held = this.#entries.get(key);
     const now = this.#alive(held)?.bytes;
     if (held !== undefined) held.isKnown = now !== undefined;
-    if (old === now || (old && now && Buffer.compare(old, now) === 0)) return;
+    if (isSame(old, now)) return;
     callGuarded(() => onChange(key, this.get(key)), 'An onChange');
   }
 
   #alive(held: Held<V> | undefined): Held<V> | undefined {
-    if (held?.expiresAtMs === undefined) return held;
+    if (held?.bytes === undefined) return undefined;
+    if (held.expiresAtMs === undefined) return held;
     return held.expiresAtMs > this.#parts.connection.wallMs() ? held : undefined;
   }
 
@@ -200,10 +232,8 @@ class Cache<V> implements Cached<V> {
     if (nowMs < this.#sweepAtMs) return;
     this.#sweepAtMs = Infinity;
     this.#entries.forEach((held, key) => {
-      const { expiresAtMs = Infinity } = held;
-      const isAlive = expiresAtMs > nowMs;
       this.#sweepInTimeFor(held, nowMs);
-      if (held.isKnown !== isAlive) this.#tell(key, held);
+      if (held.isKnown !== isVisible(held, nowMs)) this.#tell(key, held);
     });
   }
 
@@ -211,6 +241,14 @@ class Cache<V> implements Cached<V> {
   #sweepInTimeFor({ expiresAtMs = Infinity }: Held<V>, nowMs: number): void {
     this.#sweepAtMs = Math.min(this.#sweepAtMs, expiresAtMs > nowMs ? expiresAtMs : 0);
   }
+}
+
+function isVisible({ bytes, expiresAtMs = Infinity }: Held<unknown>, nowMs: number): boolean {
+  return bytes !== undefined && expiresAtMs > nowMs;
+}
+
+function isSame(a: Uint8Array | undefined, b: Uint8Array | undefined): boolean {
+  return a === undefined || b === undefined ? a === b : Buffer.compare(a, b) === 0;
 }
 
 function endedBy(cause: unknown): KvError {

@@ -1,3 +1,4 @@
+import type { KvError } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 import type { Entry, Key } from '../options.js';
 
@@ -103,20 +104,39 @@ export interface CachedOptions<V = unknown> extends Omit<
   /** Stops the copy at any time, during or after the initial load. Default: none. */
   readonly signal?: AbortSignal | undefined;
   /**
+   * Expires values by the copy's `resolved` time instead of the clock. During an outage the copy
+   * then keeps all its values, and never drops one that was renewed in time at QUORUM or above. In
+   * return, it serves an expired value until `resolved` catches up, which normally takes about two
+   * seconds on three nodes. Do not use it if expiry revokes access. Default: false.
+   */
+  readonly serveStale?: boolean | undefined;
+  /**
    * Called for each change after the initial load. `value` is undefined if the key was deleted or
-   * has expired; expiry is reported within 100 ms. If the callback fails, the SDK emits a process
-   * warning and keeps updating the copy. Default: none.
+   * has expired; expiry is reported within 100 ms of the value leaving the copy. If the callback
+   * fails, the SDK emits a process warning and keeps updating the copy. Default: none.
    */
   readonly onChange?: ((key: string, value: V | undefined) => unknown) | undefined;
+  /**
+   * Called when a key gets a value that the codec cannot decode, including during the initial load.
+   * The copy keeps serving the key's last good value until the stored key is deleted or expires, or
+   * omits the key if it has none. Repeats of the same bad value are not reported. If the callback
+   * fails, the SDK emits a process warning and keeps updating the copy.
+   *
+   * Default: none. Then `get` and iteration throw when they reach such a key, `has` and `size`
+   * include it, and a process warning replaces its `onChange` call.
+   */
+  readonly onError?: ((error: KvError, key: string) => unknown) | undefined;
 }
 
 /**
- * An in-memory copy of a key range that updates automatically. During an outage it serves its last
- * state, and `resolved` shows how old that is. It omits expired values and keys that are not valid
+ * An in-memory copy of a key range that updates automatically. It omits keys that are not valid
  * UTF-8. Every read decodes a new value, which you are free to modify.
  *
+ * During an outage it receives no changes, and `resolved` shows how old it is. Values with a TTL
+ * still expire by the clock, even if they were renewed in the cluster. Set `serveStale` to keep them.
+ *
  * Reads throw a KvError once the copy has been stopped by the `signal` option, an error or a closed
- * connection. After you call its own `close`, it keeps serving its last state.
+ * connection. After you call its own `close`, it stays readable, as during an outage.
  */
 export interface Cached<V> extends Iterable<[string, V]>, AsyncDisposable {
   /** Returns the cached value, or undefined if the key does not exist. Sends no request. */

@@ -1,8 +1,9 @@
 import { readdirSync, readFileSync } from 'node:fs';
-import { beforeEach, expect, expectTypeOf, test, vi } from 'vitest';
+import { beforeEach, expect, expectTypeOf, onTestFinished, test, vi } from 'vitest';
 import { json } from '../../../src/index.js';
 import { account } from '../../../src/client/examples/recipes/account.js';
 import { remember } from '../../../src/client/examples/recipes/cache.js';
+import { discovery } from '../../../src/client/examples/recipes/discovery.js';
 import { featureFlags } from '../../../src/client/examples/recipes/flags.js';
 import { inventory } from '../../../src/client/examples/recipes/inventory.js';
 import { logins } from '../../../src/client/examples/recipes/logins.js';
@@ -10,7 +11,9 @@ import { mailer } from '../../../src/client/examples/recipes/mailer.js';
 import { isAllowed } from '../../../src/client/examples/recipes/rate-limiter.js';
 import { users } from '../../../src/client/examples/recipes/users.js';
 import { eventually } from '../../support/eventually.js';
+import { onStage } from '../../sim/stage.js';
 import { HOUR_MS, sharedStore, upTo } from '../../support/shared-store.js';
+import { clientOn, cutLink } from './sim-client.js';
 
 // All recipes run with one of three nodes down.
 const at = sharedStore({ heals: false });
@@ -98,6 +101,45 @@ test('a flag reaches the copy in the process', async () => {
   await flags.close();
   expect(lines).toEqual(['flag dark is now true', expect.stringContaining('flags have ended')]);
 });
+
+test('a flag keeps its value when an operator stores one that is not JSON', async () => {
+  const lines: string[] = [];
+  await at.kv.put('flag/beta', 'true');
+  const flags = await featureFlags(at.kv, (line) => void lines.push(line));
+  await at.kv.put('flag/beta', 'False');
+  await eventually('it is reported', () => lines.length > 0);
+  expect(lines).toEqual([expect.stringContaining('flag beta has an invalid value')]);
+  expect(flags.isOn('beta')).toBe(true);
+  await flags.close();
+});
+
+test('a consumer that was cut off drops only the instances that have stopped', () =>
+  onStage(3, {}, async (stage) => {
+    vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] });
+    onTestFinished(() => void vi.useRealTimers());
+    const run = async (seconds: number) => {
+      for (let i = 0; i < seconds; i++) {
+        vi.advanceTimersByTime(1_000);
+        await stage.sleep(1_000);
+      }
+    };
+    const start = async (id: string) => {
+      const { kv } = await clientOn(stage, id, undefined, 0);
+      return { kv, ...(await discovery(kv, () => {}, 3_000).register('api', id, `http://${id}`)) };
+    };
+    const [, crashing, leaving] = [await start('a'), await start('b'), await start('c')];
+    const lines: string[] = [];
+    const api = await discovery(await stage.connect(), (line) => lines.push(line)).discover('api');
+    stage.machine('n2').crash(false);
+    const restoreLink = cutLink(stage);
+    await crashing.kv.close();
+    await leaving.deregister();
+    await run(6);
+    expect(api.urls()).toEqual(['http://a', 'http://b', 'http://c']);
+    restoreLink();
+    await run(8);
+    expect([api.urls(), lines.sort()]).toEqual([['http://a'], ['b is gone', 'c is gone']]);
+  }));
 
 test('the rate limiter lets a fixed number through in each minute', async () => {
   const burst = () => Promise.all(upTo(20).map(() => isAllowed(at.kv, 'ada', 5)));

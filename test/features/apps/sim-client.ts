@@ -41,3 +41,13 @@ export async function clientOn(
   const linker = wrapLinker(sound, send);
   return { kv: await through({ endpoints }, { clock, timers, random, linker }), process };
 }
+
+/** Cuts off the connections from `stage.connect`. Returns a function that restores their link. */
+export function cutLink({ world }: Stage): () => void {
+  const clients = world.shape.nodes;
+  for (let host = 0; host < clients; host++) {
+    world.network.cut(clients, host);
+    world.network.cut(host, clients);
+  }
+  return () => world.network.heal();
+}

@@ -5,6 +5,7 @@ import { EventEmitter, once } from 'node:events';
 import { connect, SagaAbort, type Kv } from 'quorate';
 import { account } from './account.js';
 import { remember } from './cache.js';
+import { discovery } from './discovery.js';
 import { featureFlags } from './flags.js';
 import { hotel, type Partner } from './hotel.js';
 import { inventory } from './inventory.js';
@@ -60,6 +61,18 @@ const DEMOS: Record<string, (kv: Kv<string>) => Promise<void>> = {
     console.log(...line);
     console.log('dark mode:', flags.isOn('dark'));
     await flags.close();
+  },
+
+  async discovery(kv) {
+    const log = new EventEmitter();
+    const registry = discovery(kv, (line) => log.emit('line', line));
+    const instance = await registry.register('api', 'api-1', 'http://10.0.0.7');
+    const api = await registry.discover('api');
+    console.log('instances:', api.urls());
+    const [line] = await Promise.all([once(log, 'line'), instance.deregister()]);
+    console.log(...line);
+    console.log('instances:', api.urls());
+    await api.close();
   },
 
   async 'rate-limiter'(kv) {

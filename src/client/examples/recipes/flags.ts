@@ -5,6 +5,7 @@ export async function featureFlags(kv: Kv<string>, log: (line: string) => void) 
   const copy = await flags.cached({
     timeoutMs: 10_000,
     onChange: (name, isOn) => log(`flag ${name} is now ${isOn ?? 'deleted'}`),
+    onError: (error, name) => log(`flag ${name} has an invalid value: ${error.message}`),
   });
   copy.signal.addEventListener('abort', () => log(`flags have ended: ${copy.signal.reason}`));
   return {
