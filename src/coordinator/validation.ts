@@ -10,7 +10,13 @@ import {
   MAX_SCAN_LIMIT,
   type Limits,
 } from '../core/limits.js';
-import { decodeRecord, hasIntent, isIntact, isPlainRecord } from '../core/records/record.js';
+import {
+  decodeRecord,
+  hasExpiry,
+  hasIntent,
+  isIntact,
+  isPlainRecord,
+} from '../core/records/record.js';
 import { countSlots, type Slots } from '../core/quorums/slots.js';
 import { VERSION_BYTES, type Version } from '../core/records/version.js';
 import type { CallOptions, RangeCall } from '../io/messages/link.js';
@@ -138,9 +144,15 @@ function checkExpectation({ options: { expect, level } }: Operation): KvError | 
     : undefined;
 }
 
-function checkAddition({ options: { add, level } }: Operation): KvError | undefined {
-  if (add === 0 || (Number.isSafeInteger(add) && level === 'LINEARIZABLE')) return undefined;
-  return invalidArgument('add', `only goes with LINEARIZABLE, and up to ${MAX_SAFE_INTEGER}`);
+function checkAddition({ record, options }: Operation): KvError | undefined {
+  const { add, addWithTtl, level } = options;
+  if (addWithTtl !== 0 && (add !== 0 || !hasExpiry(record))) {
+    return invalidArgument('addWithTtl', 'needs a record with an expiry, and does not go with add');
+  }
+  const delta = add + addWithTtl;
+  if (delta === 0 || (Number.isSafeInteger(delta) && level === 'LINEARIZABLE')) return undefined;
+  const field = add === 0 ? 'addWithTtl' : 'add';
+  return invalidArgument(field, `only goes with LINEARIZABLE, and up to ${MAX_SAFE_INTEGER}`);
 }
 
 function checkLevel({ level, zone }: Pick<CallOptions, 'level' | 'zone'>): KvError | undefined {

@@ -4,6 +4,7 @@ import type { Kv } from '../../src/client/kv.js';
 import type { BatchOperation } from '../../src/client/options.js';
 import type { Counter, Lock } from '../../src/client/linearizable.js';
 import { KvError } from '../../src/core/errors.js';
+import { MAX_TTL_MS } from '../../src/core/limits.js';
 import { formatVersion, type Version } from '../../src/core/records/version.js';
 import { type UnstampedAnswer, type UnstampedPut, createSimLinker } from './link-port.js';
 import type { Channel } from './channel.js';
@@ -214,7 +215,9 @@ export class SimClient extends RecordedClient {
         const { value } = await kv.atomic('visits', change, { timeoutMs });
         ended({ kind: 'counted', sum: Number(value) });
       } else {
-        ended({ kind: 'counted', sum: await this.counter.add(delta, { timeoutMs }) });
+        // So long that no clock jump makes the counter expire.
+        const ttlMs = delta % 2 === 0 ? MAX_TTL_MS : undefined;
+        ended({ kind: 'counted', sum: await this.counter.add(delta, { timeoutMs, ttlMs }) });
       }
     } catch (error) {
       if (!(error instanceof KvError)) throw error;

@@ -193,11 +193,11 @@ export class SimNode {
     node.replica.changes.bytes = CHANGE_BUFFER_BYTES;
     defect?.node?.(node, process);
     // On the wire, a release ignores the fields that it does not know.
-    const own = node.replica.features.knows.includes('add')
+    const { knows } = node.replica.features;
+    const ignored = knows.includes('add') ? {} : { add: 0, inTurn: false, openMs: 0 };
+    const own = knows.includes('add-with-ttl')
       ? node.requests
-      : wrapCoordinator(node.requests, () => ({
-          options: { add: 0, inTurn: false, openMs: 0 },
-        }));
+      : wrapCoordinator(node.requests, () => ({ options: { ...ignored, addWithTtl: 0 } }));
     const coordinator = defect?.coordinator?.(own, process) ?? own;
     const replica = defect?.replica?.(node.replica, process) ?? node.replica;
     const servingNode = {

@@ -10,7 +10,10 @@ import type { World } from './world.js';
 import { wrapPeer } from './wrap.js';
 
 /** A release that cannot add to counters, and cannot open finalized folders. */
-const EARLIER = missingFrom(['add', 'watch-groups', ...formatFeaturesOf(KNOWS)], KNOWS);
+const EARLIER = missingFrom(
+  ['add', 'add-with-ttl', 'watch-groups', ...formatFeaturesOf(KNOWS)],
+  KNOWS,
+);
 const STEP_MS = 900;
 const FINALIZE_TIMEOUT_MS = 2_000;
 const DEAD_TRIES = 10;

@@ -42,12 +42,12 @@ export function counterOf(
       checkOptions(connection, 'counter.add', KNOWN.counterAdd, options);
       const { ttlMs, signal } = options;
       const plan = planOf({ ttlMs, signal, timeoutMs: options.timeoutMs });
-      const addition: Addition | undefined = plan.ttlMs === undefined ? { delta } : undefined;
+      const addition: Addition = { delta, ttlMs: plan.ttlMs };
       const add = (sum: number | undefined) => addTo(sum, delta);
       const { value } = await connection.window.during(() =>
         updateAtomically(parts, stored, add, { keepTtl: true }, plan, addition),
       );
-      return addition?.sum ?? value ?? 0;
+      return addition.sum ?? value ?? 0;
     },
   };
 }

@@ -121,6 +121,7 @@ export function planRequest(
     expect,
     traceparent: NO_BYTES,
     add: 0,
+    addWithTtl: 0,
     maxLagMs: 0,
     openMs: 0,
     probe: false,

@@ -317,23 +317,32 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
 }
 
 /**
- * No record has version 0. A node that does not know additions sees a compare-and-set that cannot
- * succeed, and changes nothing.
+ * No record has version 0. A node that does not know the kind of addition sees a compare-and-set
+ * that cannot succeed, and changes nothing.
  */
 const NEVER = encodeExpectation({ kind: 'version', version: ZERO_VERSION });
 
-/** Adds to a counter. `sum` is undefined if the key holds no counter that can take it. */
+/**
+ * Adds to a counter, and gives it the plan's `ttlMs` if it has no expiry. `sum` is undefined if
+ * nothing was added: the key holds no counter that can take it, or the node lacks the feature.
+ */
 export class Add extends StampedWrite<{ readonly sum: number | undefined }> {
   readonly writeKind = 'conditional';
 
   constructor(
     connection: Connection,
     key: Uint8Array,
-    add: number,
+    delta: number,
     plan: Plan,
     outlet: Outlet<{ readonly sum: number | undefined }>,
   ) {
-    super(connection, key, undefined, { ...plan, add, inTurn: true, expect: NEVER }, outlet, 0);
+    const hasTtl = plan.ttlMs !== undefined;
+    const add = hasTtl ? 0 : delta;
+    const own = { ...plan, add, addWithTtl: hasTtl ? delta : 0, inTurn: true, expect: NEVER };
+    // The record carries the time to live, which a tombstone cannot have.
+    super(connection, key, hasTtl ? NO_BYTES : undefined, own, outlet, 0);
+    // No lag limit: the node counts the time to live from its own clock, not from the stamp.
+    this.options = own;
   }
 
   protected override succeed(answer: NodeAnswer): void {

@@ -2,6 +2,7 @@ import type { Outcome } from '../../core/errors.js';
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import type { LinearChange, NextValue } from '../../core/paxos/linear-decision.js';
 import { AnswerTimes } from '../../core/load/answer-times.js';
+import { ttlOf } from '../../core/records/expiry.js';
 import { decodeRecord, versionOf, type RecordFields } from '../../core/records/record.js';
 import { encodeVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
 import type { Target } from '../validation.js';
@@ -54,8 +55,9 @@ export class LinearRounds implements Rounds {
 }
 
 function changeOf({ record, options }: Operation): LinearChange {
-  const { add, expect: expected } = options;
+  const { add, addWithTtl, expect: expected } = options;
   if (add !== 0) return { kind: 'add', delta: add };
+  if (addWithTtl !== 0) return { kind: 'add', delta: addWithTtl, ttlMs: ttlOf(record) };
   const next = nextOf(record);
   const expect = decodeExpectation(expected);
   return { kind: 'write', next, ...(expect === undefined ? {} : { expect }) };

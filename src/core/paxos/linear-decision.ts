@@ -27,10 +27,10 @@ export type LinearChange =
   | { readonly kind: 'read' }
   | { readonly kind: 'write'; readonly next: NextValue; readonly expect?: Expectation }
   /**
-   * Adds to a counter, which keeps its expiry. The answer is `lost` if the key holds something
-   * else, or if the sum would be out of bounds.
+   * Adds to a counter, which keeps its expiry. If it has none, it gets `ttlMs`. The answer is
+   * `lost` if the key holds something else, or if the sum would be out of bounds.
    */
-  | { readonly kind: 'add'; readonly delta: number }
+  | { readonly kind: 'add'; readonly delta: number; readonly ttlMs?: number }
   /** Asks what became of another request. If that has not taken effect yet, it never will. */
   | { readonly kind: 'outcome' }
   /**
@@ -144,7 +144,7 @@ export function decide(
   if (change.kind === 'outcome') return decideOutcome(register, known);
   if (change.kind === 'plain') return decidePlainWrite(register, known, change.next);
   if (known.kind !== 'new') return decideRetry(register, known);
-  if (change.kind === 'add') return decideAddition(register, change.delta);
+  if (change.kind === 'add') return decideAddition(register, change.delta, change.ttlMs);
   const isMet = !change.expect || meets(register.present, changedOf(held), change.expect);
   const { writeAt } = prepared;
   invariant(
@@ -161,12 +161,18 @@ function decideRetry(register: Register, known: Remembered): Proposal | Forgotte
     : { kind: 'forgotten', floor: floorOf(register.table) };
 }
 
-function decideAddition(register: Register, delta: number): Proposal {
+/**
+ * A time to live counts from now, not from the stamp of the request. Otherwise a delayed request
+ * could start a window that has already ended, and a rate limiter would stop counting under load.
+ */
+function decideAddition(register: Register, delta: number, ttlMs: number | undefined): Proposal {
   const { present, prepared } = register;
   const count = present === undefined ? 0 : decodeCount(present.value);
   const sum = count === undefined ? Number.NaN : count + delta;
   if (!Number.isSafeInteger(sum)) return register.lose();
-  const next = { value: encodeCount(sum), expiresAtMs: present?.expiresAtMs };
+  const expiresAtMs =
+    present?.expiresAtMs ?? (ttlMs === undefined ? undefined : prepared.nowMs + ttlMs);
+  const next = { value: encodeCount(sum), expiresAtMs };
   return register.write(next, ANSWERED.added, withSum(prepared.ballot, sum));
 }
 

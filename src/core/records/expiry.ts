@@ -54,6 +54,11 @@ export function expiryAfter(version: Version, ttlMs: number): number {
   return version.wallMs + ttlMs;
 }
 
+/** The time to live of a record that has an expiry: the inverse of {@link expiryAfter}. */
+export function ttlOf(record: Uint8Array): number {
+  return (expiryOf(record) as number) - versionOf(record).wallMs;
+}
+
 /**
  * Checks that a record expires between 1 ms and {@link MAX_TTL_MS} after its stamp. Returns
  * undefined if it does.

@@ -62,6 +62,7 @@ export type LinkState =
 export const KNOWS: readonly string[] = [
   'access',
   'add',
+  'add-with-ttl',
   'backup',
   'watch',
   'finalize',
@@ -115,6 +116,11 @@ export function operationName(kind: string): string {
 const RARE_DEFAULTS = {
   /** For a put at LINEARIZABLE: adds this to the key's counter. Needs the feature `add`. */
   add: 0,
+  /**
+   * In place of `add`: also gives the record's time to live to a counter that has no expiry. Needs
+   * the feature `add-with-ttl`.
+   */
+  addWithTtl: 0,
   /** For a put at LINEARIZABLE: see SERIAL in `core/paxos/dedup-table.ts`. */
   inTurn: false,
   /** For a get at LINEARIZABLE: whether to return {@link NodeAnswer.lockAgeMs}. */

@@ -25,10 +25,15 @@ type WireOptions = Exhaustive<CallOptions, Common | keyof RareOptions>;
 
 /** Runs for every call, so it names the options: a loop over the table costs some 60 ns. */
 export function hasRareOptions(
-  options: Exhaustive<RareOptions, 'add' | 'inTurn' | 'lockAge' | 'maxLagMs' | 'openMs' | 'probe'>,
+  options: Exhaustive<
+    RareOptions,
+    'add' | 'addWithTtl' | 'inTurn' | 'lockAge' | 'maxLagMs' | 'openMs' | 'probe'
+  >,
 ): boolean {
-  const { add, inTurn, lockAge, maxLagMs, openMs, probe } = options;
-  return add !== 0 || inTurn || lockAge || maxLagMs !== 0 || openMs !== 0 || probe;
+  const { add, addWithTtl, inTurn, lockAge, maxLagMs, openMs, probe } = options;
+  return (
+    add !== 0 || addWithTtl !== 0 || inTurn || lockAge || maxLagMs !== 0 || openMs !== 0 || probe
+  );
 }
 
 /** Only the rare options of a request. */
@@ -38,9 +43,11 @@ export function rareOptionsOf(from: RareOptions): RareOptions {
 
 /** Whether a put sets no options besides its level, its zone and `maxLagMs`. */
 export function isPlainPut(options: WireOptions): boolean {
-  const { receipt, minVersion, expect, traceparent, add, inTurn, lockAge, openMs } = options;
+  const { receipt, minVersion, expect, traceparent, add, addWithTtl, inTurn, lockAge, openMs } =
+    options;
   const bytes = minVersion.length + expect.length + traceparent.length;
-  return !receipt && bytes === 0 && add === 0 && !inTurn && !lockAge && openMs === 0;
+  const adds = add !== 0 || addWithTtl !== 0;
+  return !receipt && bytes === 0 && !adds && !inTurn && !lockAge && openMs === 0;
 }
 
 /** On the wire, the question for the outcome of a commit is a commit without a record. */
@@ -66,6 +73,7 @@ export function optionsFromWire(call: v1.Call, kind: CallKind): CallOptions {
     expect: call.expect,
     traceparent: requireLength(call.traceparent, TRACEPARENT_BYTES, 'traceparent'),
     add: call.add,
+    addWithTtl: call.addWithTtl,
     inTurn: call.inTurn,
     lockAge: call.lockAge,
     maxLagMs: call.maxLagMs,

@@ -1,4 +1,5 @@
 import { expect, test } from 'vitest';
+import { failure } from '../../../src/coordinator/answers.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Defect } from '../../sim/defect.js';
@@ -27,28 +28,34 @@ test('it does where one node is of the first release, which knows nothing of add
   for (const seed of [1, 2, 3, 4]) expect(await problemsOf(seed, defect)).toEqual([]);
 });
 
-test('an addition that is made again by a retry is seen', async () => {
-  const defect: Defect = {
-    name: 'retries of additions are stamped anew',
+/** Loses the response to the first attempt of each addition. */
+function losingResponses({ restamps }: { readonly restamps: boolean }): Defect {
+  const lost = failure('UNAVAILABLE', 'unknown', 'the response was lost');
+  return {
+    name: 'responses to additions are lost',
     linker(linker) {
       const sent = new Set<string>();
       return wrapLinker(linker, (call, link) => {
-        if (call.options.add === 0) {
-          link.send(call);
-          return;
-        }
+        if (call.options.add === 0 && call.options.addWithTtl === 0) return link.send(call);
         const version = versionOf(call.record);
         const stamp = formatVersion(version);
+        if (!sent.has(stamp)) {
+          sent.add(stamp);
+          return link.send(callLike(call, { onAnswer: () => call.onAnswer(lost) }));
+        }
         const later = { ...version, logical: version.logical + 1 };
-        const record = restamped(call.key, call.record, later);
-        link.send(sent.has(stamp) ? callLike(call, { record }) : call);
-        sent.add(stamp);
+        const record = restamps ? restamped(call.key, call.record, later) : call.record;
+        link.send(callLike(call, { record }));
       });
     },
   };
-  // The defect shows only if a response is lost, and any change to the nodes changes in which seeds.
-  let problems = '';
-  for (let seed = 1; seed <= 30 && !problems.includes('were added'); seed++)
-    problems = (await problemsOf(seed, defect)).join('\n');
-  expect(problems).toContain('were added');
+}
+
+test('it does if every addition is retried', async () => {
+  expect(await problemsOf(1, losingResponses({ restamps: false }))).toEqual([]);
+});
+
+test('an addition that is made again by a retry is seen', async () => {
+  const problems = await problemsOf(1, losingResponses({ restamps: true }));
+  expect(problems.join('\n')).toContain('were added');
 });

@@ -9,6 +9,7 @@ import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const STORE_AND_HANG: Behaviour = { kind: 'hang', stores: true };
 const HANG: Behaviour = { kind: 'hang', stores: false };
+const WITHOUT_TTL = KNOWS.filter((name) => name !== 'add-with-ttl');
 
 /** What can happen to a call: it is lost on the way there or back, refused, or slow. */
 const anyTrouble = fc.constantFrom<Behaviour>(
@@ -39,7 +40,9 @@ describe.each([
         cluster.script = [...script];
         const given = kvs.flatMap((kv) =>
           [1, 10, -100, 1_000].map((delta, at) => {
-            const add = kv.counter('n').add(delta, { timeoutMs: at % 2 === 0 ? 1_000 : 300 });
+            const timeoutMs = at % 2 === 0 ? 1_000 : 300;
+            const ttlMs = kv === kvs[0] ? undefined : 3_600_000;
+            const add = kv.counter('n').add(delta, { timeoutMs, ttlMs });
             return { delta, add: outcomeUnderTime(cluster, add) };
           }),
         );
@@ -121,6 +124,40 @@ describe.each([
     expect(beyond).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'none' });
     expect((beyond as KvError).message).toMatch(/^delta: 9007199254740991 plus 1 is beyond/);
     expect(await resultUnderTime(cluster, most.add(-1))).toBe(Number.MAX_SAFE_INTEGER - 1);
+  });
+
+  test('gets the same sums and expiry from concurrent calls as from sequential ones', async () => {
+    const anyCall = fc.record({
+      delta: fc.constantFrom(0, 0, 1, -1, 2),
+      ttlMs: fc.constantFrom(undefined, 60_000, 120_000),
+    });
+    const anyStart = fc.constantFrom('absent', 'expired', 'lasting', 'expiring');
+    const startTtlMs = { expired: 1, lasting: undefined, expiring: 180_000 };
+    await fc.assert(
+      fc.asyncProperty(anyStart, fc.array(anyCall, { maxLength: 5 }), async (start, calls) => {
+        const cluster = clusterOf();
+        const kv = await cluster.connect();
+        let expected: { sum: number; ttlMs: number | undefined } | undefined;
+        if (start !== 'absent') {
+          const ttlMs = startTtlMs[start];
+          await resultUnderTime(cluster, kv.put('n', '5', { ...LINEARIZABLE, ttlMs }));
+          await cluster.time.advance(2);
+          if (start !== 'expired') expected = { sum: 5, ttlMs };
+        }
+        const sums = calls.map(({ delta, ttlMs }) => {
+          if (expected !== undefined || delta !== 0)
+            expected = { sum: (expected?.sum ?? 0) + delta, ttlMs: expected?.ttlMs ?? ttlMs };
+          return expected?.sum ?? 0;
+        });
+        const adding = calls.map(({ delta, ttlMs }) => kv.counter('n').add(delta, { ttlMs }));
+        expect(await resultUnderTime(cluster, Promise.all(adding))).toEqual(sums);
+        const entry = await resultUnderTime(cluster, kv.getEntry('n'));
+        const leftMs = entry?.expiresAtMs && entry.expiresAtMs - cluster.time.clock.wallMs();
+        const ttlMs = leftMs && Math.round(leftMs / 60_000) * 60_000;
+        expect(entry && { sum: Number(entry.value), ttlMs }).toEqual(expected);
+      }),
+      { seed: 12, numRuns: 100 },
+    );
   });
 
   test('stays absent when 0 is added', async () => {
@@ -248,5 +285,62 @@ describe('additions of one connection to one key', () => {
     expect(await outcomeUnderTime(cluster, kv.counter('n').add(1))).toMatchObject({
       code: 'UNAVAILABLE',
     });
+  });
+});
+
+const kindsSentTo = (cluster: FakeCluster) => cluster.sent.map(({ kind }) => kind);
+
+describe('an addition with a time to live', () => {
+  const WINDOW = { ttlMs: 60_000 };
+
+  test('takes one request, however many connections compete', async () => {
+    const cluster = new FakeCluster();
+    const kvs = await Promise.all([0, 1, 2, 3].map(() => cluster.connect()));
+    const adds = kvs.flatMap((kv) => [0, 1].map((delta) => kv.counter('n').add(delta, WINDOW)));
+    expect(Math.max(...(await resultUnderTime(cluster, Promise.all(adds))))).toBe(4);
+    expect(kindsSentTo(cluster)).toEqual(['put', 'put', 'put', 'put']);
+  });
+
+  test('is not sent to nodes that lack the feature, which still add without one', async () => {
+    const cluster = new FakeCluster();
+    cluster.knows = WITHOUT_TTL;
+    const counter = (await cluster.connect()).counter('n');
+    await resultUnderTime(cluster, counter.add(1));
+    await resultUnderTime(cluster, counter.add(1, WINDOW));
+    expect(kindsSentTo(cluster)).toEqual(['put', 'get', 'put']);
+  });
+
+  test.each([
+    ['is lost', HANG],
+    ['takes effect', STORE_AND_HANG],
+  ])('counts once and expires if it %s, and the retry reaches an older node', async (_, first) => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    cluster.script = [first];
+    const adding = kv.counter('n').add(2, WINDOW);
+    await cluster.time.advance(1);
+    expect(kindsSentTo(cluster)).toEqual(['put']);
+    cluster.addsWithTtl = false;
+    expect(await resultUnderTime(cluster, adding)).toBe(2);
+    expect(await resultUnderTime(cluster, kv.counter('n').get())).toBe(2);
+    expect(await resultUnderTime(cluster, kv.getEntry('n'))).toHaveProperty('expiresAtMs');
+  });
+
+  test('does not start another window if it is retried after its own has ended', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    cluster.script = [STORE_AND_HANG];
+    expect(await resultUnderTime(cluster, kv.counter('n').add(2, { ttlMs: 5 }))).toBe(2);
+    expect(kindsSentTo(cluster)).toEqual(['put', 'put']);
+    expect(await resultUnderTime(cluster, kv.get('n'))).toBeUndefined();
+  });
+
+  test('starts a whole window, also if it was delayed for longer than that', async () => {
+    const cluster = new FakeCluster();
+    const kv = await cluster.connect();
+    for (const node of cluster.nodes) node.behaviour = { kind: 'serve', delayMs: 80 };
+    await resultUnderTime(cluster, kv.counter('n').add(1, { ttlMs: 50 }));
+    for (const node of cluster.nodes) node.behaviour = { kind: 'serve' };
+    expect(await resultUnderTime(cluster, kv.counter('n').add(1, { ttlMs: 50 }))).toBe(2);
   });
 });

@@ -120,6 +120,7 @@ export class FakeCluster implements Linker {
   /** The features that nodes report, which decide whether they can add to counters. */
   knows: readonly string[] = KNOWS;
   adds = true;
+  addsWithTtl = true;
   /** Further endpoints that lead to the same nodes. */
   readonly aliases = new Map<string, string>();
   /** The behaviour for the next calls to any node. Used before the scripts of the nodes. */
@@ -217,7 +218,9 @@ export class FakeCluster implements Linker {
   carryOut(call: NodeCall, nowMs: number): NodeAnswer {
     if (call.options.level === 'LINEARIZABLE') {
       const { options, ...rest } = askedBy(call);
-      const asked = { ...rest, options: this.adds ? options : { ...options, add: 0 } };
+      const add = this.adds ? options.add : 0;
+      const addWithTtl = this.adds && this.addsWithTtl ? options.addWithTtl : 0;
+      const asked = { ...rest, options: { ...options, add, addWithTtl } };
       const { lockAgeMs, ...answer } = this.#register.carryOut(asked, nowMs);
       return lockAgeMs === undefined || !this.tellsLockAges ? answer : { ...answer, lockAgeMs };
     }

@@ -1,6 +1,6 @@
 import type { ErrorCode, Outcome } from '../../../src/core/errors.js';
 import { decodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { expiredAnswer, isExpired } from '../../../src/core/records/expiry.js';
+import { expiredAnswer, isExpired, ttlOf } from '../../../src/core/records/expiry.js';
 import { HybridClock } from '../../../src/core/clocks/hlc.js';
 import { ANSWERED, floorOf } from '../../../src/core/paxos/dedup-table.js';
 import {
@@ -90,10 +90,11 @@ export function readAt(records: Records, key: Uint8Array, nowMs: number): Uint8A
   return record !== undefined && isExpired(record, nowMs) ? expiredAnswer(key, record) : record;
 }
 
-function changeOf({ kind, record, options: { expect, add } }: Asked): LinearChange {
+function changeOf({ kind, record, options: { expect, add, addWithTtl } }: Asked): LinearChange {
   if (kind === 'get') return { kind: 'read' };
   if (kind === 'outcome') return { kind: 'outcome' };
   if (add !== 0) return { kind: 'add', delta: add };
+  if (addWithTtl !== 0) return { kind: 'add', delta: addWithTtl, ttlMs: ttlOf(record) };
   const { tombstone, value, expiresAtMs } = decodeRecord(record) as RecordFields;
   const expected = expect.length === 0 ? {} : { expect: decodeExpectation(expect) as Expectation };
   return {

@@ -90,6 +90,7 @@ export function describeLink(name: string, onStage: OnStage): void {
           expect: text('expectation'),
           traceparent: Buffer.alloc(25, 5),
           add: 7,
+          addWithTtl: -8,
           inTurn: true,
           maxLagMs: 200,
           openMs: 30,

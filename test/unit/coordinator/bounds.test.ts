@@ -22,6 +22,7 @@ import { ScriptedPeer } from './scripted-peer.js';
 
 const NODES = ['n1', 'n2', 'n3'].map((id) => ({ id, zone: 'a' }));
 const TIMED_OUT: ApplyAnswer = { kind: 'failed', code: 'TIMED_OUT', message: 'no answer' };
+const EXPIRING = recordAt('k', '', 0, { expiresAtMs: versionAt(0).wallMs + 1_000 });
 
 interface Stage extends World {
   readonly peers: readonly [ScriptedPeer, ScriptedPeer, ScriptedPeer];
@@ -103,6 +104,21 @@ test.for<[string, TestOperation, RegExp]>([
     'what only a LINEARIZABLE round may write',
     putOf('k', recordAt('k', 'v', 0, { changed: versionAt(0) })),
     /^record: carries what only a LINEARIZABLE round/,
+  ],
+  [
+    'an addition with a time to live whose record has none',
+    put({ level: 'LINEARIZABLE', addWithTtl: 1 }),
+    /^addWithTtl: needs a record with an expiry/,
+  ],
+  [
+    'an addition of both kinds',
+    putOf('k', EXPIRING, { level: 'LINEARIZABLE', add: 1, addWithTtl: 1 }),
+    /^addWithTtl: .* does not go with add/,
+  ],
+  [
+    'a plain addition with a time to live',
+    putOf('k', EXPIRING, { addWithTtl: 1 }),
+    /^addWithTtl: only goes with LINEARIZABLE/,
   ],
   [
     'a minVersion that is none',

@@ -43,6 +43,7 @@ const call: fc.Arbitrary<v1.Call.$Properties> = fc.record(
     above: bytes,
     lockAge: fc.boolean(),
     add: fc.maxSafeInteger(),
+    addWithTtl: fc.maxSafeInteger(),
     inTurn: fc.boolean(),
     maxLagMs: number,
     openMs: number,
