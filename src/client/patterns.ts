@@ -115,7 +115,8 @@ export interface SessionReadOptions
 /**
  * A session with read-your-writes and monotonic reads. It reads at ONE, but never returns an older
  * version of a key than it has already written or read. A read rejects with STALE if no reachable
- * replica is recent enough. Writes use the Kv's defaults.
+ * replica is recent enough. If that error is not `retryable`, a write that the session has seen is
+ * lost, as after a restore: start a new session. Writes use the Kv's defaults.
  */
 export interface KvSession<V> {
   /** Like {@link Kv.put}. Later reads in this session see this value or a newer one. */

@@ -59,7 +59,7 @@ export const ERROR_CODES = {
   STALE: {
     retryable: true,
     advice:
-      'No replica that answered holds a version as new as minVersion. Retry, or ask for a higher consistency.',
+      'No replica that answered holds a version as new as minVersion. Retry if a replica is unreachable. If the write was lost, as in a restore, read without minVersion.',
   },
   NOT_SUPPORTED: { retryable: false, advice: 'This release does not support that.' },
   WRONG_CLUSTER: {
@@ -135,6 +135,8 @@ export interface KvErrorDetails {
   readonly cause?: unknown;
   /** More specific advice that replaces the error code's default. */
   readonly advice?: string;
+  /** Replaces the error code's default, if more is known about this failure. */
+  readonly retryable?: boolean;
 }
 
 /**
@@ -166,7 +168,7 @@ export class KvError extends Error {
     super(message, details.cause === undefined ? undefined : { cause: details.cause });
     this.code = code;
     this.outcome = details.outcome ?? 'none';
-    this.retryable = ERROR_CODES[code].retryable;
+    this.retryable = details.retryable ?? ERROR_CODES[code].retryable;
     this.node = details.node;
     this.receipt = details.receipt;
     this.version = details.version;

@@ -66,8 +66,8 @@ export function persistentRefusal(
  */
 export function notSent(error: KvError, version: Version | undefined): KvError {
   if (version === undefined) return error;
-  const { code, message, cause, advice } = error;
-  return new KvError(code, message, { cause, advice, outcome: 'unknown', version });
+  const { code, message, cause, advice, retryable } = error;
+  return new KvError(code, message, { cause, advice, retryable, outcome: 'unknown', version });
 }
 
 /**

@@ -1,4 +1,4 @@
-import type { KvError } from '../../core/errors.js';
+import type { ErrorCode, KvError, KvErrorDetails } from '../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import { isLocal } from '../../core/quorums/consistency.js';
 import type { RecordFields } from '../../core/records/record.js';
@@ -11,6 +11,7 @@ import { ClientOperation, type Outlet } from './operation.js';
 import { recordInPlaceOfAnswer } from './own-writes.js';
 import { isOrdered, type Plan } from './request-options.js';
 import type { Reader } from './requests.js';
+import { isWriteLost, staleError } from './stale-reads.js';
 
 /**
  * Reads one key. The result is undefined if the key is absent, deleted or expired. The coordinator
@@ -69,6 +70,16 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
     if (this.#held === undefined) super.wake(nowMs);
     else if (this.#prefersAnswer) this.#passStuckWrites(nowMs);
     else this.timeOutBehindWrite();
+  }
+
+  protected override mayPass(code: ErrorCode): boolean {
+    if (code !== 'STALE') return super.mayPass(code);
+    return !isWriteLost(this.connection, this.plan, this.setback.receipt);
+  }
+
+  protected override errorOf(code: ErrorCode, message: string, details: KvErrorDetails): KvError {
+    if (code !== 'STALE') return super.errorOf(code, message, details);
+    return staleError(this.connection, this.plan, message, details);
   }
 
   protected override finish(answer: NodeAnswer, fields: RecordFields | undefined): void {

@@ -406,13 +406,18 @@ export abstract class ClientOperation<R = unknown>
       code === 'TIMED_OUT' && (attempts.length === 0 || queuedMs > this.#limitMs / 2);
     this.conclude(code);
     this.fail(
-      new KvError(code, message, {
+      this.errorOf(code, message, {
         ...this.#outcomeDetails(attempts),
         ...(isOwnDelay ? { advice: OWN_DELAY_ADVICE } : adviceOn(code, this.options.level)),
         ...(decisive === undefined || isOwnDelay ? {} : { node: decisive.node.name }),
         ...(receipt === undefined ? {} : { receipt }),
       }),
     );
+  }
+
+  /** The error with which the request gives up. */
+  protected errorOf(code: ErrorCode, message: string, details: KvErrorDetails): KvError {
+    return new KvError(code, message, details);
   }
 
   /**

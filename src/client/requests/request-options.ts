@@ -39,6 +39,8 @@ export interface Plan extends CallOptions {
   readonly expiresAtMs: number | undefined;
   /** A request of a lock goes to the first replica of its key, where the waiters of all releases queue. */
   readonly isOfLock: boolean;
+  /** A read of a session: its `minVersion` is one that a replica has stored. */
+  readonly isOfSession: boolean;
   /** The request is a step of a call that `close` waits for, so it may be sent during the close. */
   readonly isStep: boolean;
   /** The request is a step of a call that has waited for the earlier writes of its key already. */
@@ -65,6 +67,7 @@ const BASE_PLAN: Plan = {
   ttlMs: undefined,
   expiresAtMs: undefined,
   isOfLock: false,
+  isOfSession: false,
   isStep: false,
   hasHadItsTurn: false,
   wholeTimeoutMs: undefined,
@@ -129,6 +132,7 @@ export function planRequest(
     ttlMs,
     expiresAtMs,
     isOfLock: base.isOfLock,
+    isOfSession: base.isOfSession,
     isStep: base.isStep,
     hasHadItsTurn: false,
     wholeTimeoutMs: undefined,

@@ -1,5 +1,5 @@
 import { latin1Of } from '../../core/bytes.js';
-import { invalidArgument } from '../../core/errors.js';
+import { KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
   compareVersions,
@@ -34,6 +34,9 @@ const CHECKSUM_BYTES = 4;
 const HEAD_BYTES = CHECKSUM_BYTES + 1 + VERSION_BYTES;
 const ENTRY_BYTES = VERSION_BYTES + 2;
 
+const FOREIGN_TOKEN_ADVICE =
+  'Pass the token unchanged, in the namespace that made it. If it is from before a restore into another cluster, start a new session: call kv.session() without the token.';
+
 /**
  * The memory of a session.
  *
@@ -54,7 +57,8 @@ export class SeenVersions {
     token: string | undefined,
   ) {
     if (token !== undefined && !this.#load(token)) {
-      throw invalidArgument('token', 'is not that of a session of this cluster and namespace');
+      const message = 'token: is not that of a session of this cluster and namespace';
+      throw new KvError('INVALID_ARGUMENT', message, { advice: FOREIGN_TOKEN_ADVICE });
     }
   }
 

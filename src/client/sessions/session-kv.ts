@@ -147,7 +147,10 @@ export class SessionKv<V> implements KvSession<V> {
   ): Promise<R | undefined> {
     const { connection, prefix, profile } = this.#parts;
     let { version } = seen;
-    const plan = planRequest(profile.read, { ...options, minVersion: version });
+    const plan = planRequest(
+      { ...profile.read, isOfSession: true },
+      { ...options, minVersion: version },
+    );
     connection.checkOpen(true);
     throwIfFired(plan.signal);
     const beganMs = connection.nowMs();

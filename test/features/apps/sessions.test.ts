@@ -74,7 +74,8 @@ test('a token that is cut short or of another namespace is refused', async () =>
   const session = at.kv.session();
   await session.get('k');
   const token = await session.token();
-  const refusal = expect.objectContaining(INVALID);
+  const advice = expect.stringMatching(/start a new session/i);
+  const refusal = expect.objectContaining({ ...INVALID, field: 'token', advice });
   for (const end of upTo(token.length))
     expect(() => at.kv.session(token.slice(0, end))).toThrow(refusal);
   expect(() => at.kv.namespace('other/').session(token)).toThrow(refusal);

@@ -1,0 +1,66 @@
+import { KvError, type KvErrorDetails } from '../../core/errors.js';
+import { MAX_RETRY_AGE_MS } from '../../core/limits.js';
+import type { Receipt } from '../../core/quorums/receipt.js';
+import { compareVersions, readVersion } from '../../core/records/version.js';
+import type { Connection } from '../connection.js';
+import type { Plan } from './request-options.js';
+
+const SESSION_REMEDY = 'start a new session: call kv.session() without the token';
+const READ_REMEDY = 'read without minVersion';
+
+/**
+ * Whether the write that a read asks for is lost, so that retries are useless: every replica has
+ * responded without it, and it cannot be in flight. A session asks only for versions that a replica
+ * has stored. Any other version may still arrive, until nodes refuse it for its age.
+ */
+export function isWriteLost(
+  connection: Connection,
+  plan: Plan,
+  receipt: Receipt | undefined,
+): boolean {
+  if (receipt === undefined || plan.minVersion.length === 0) return false;
+  if (possibleHolders(plan, receipt).length > 0) return false;
+  const ageMs = connection.wallMs() - readVersion(plan.minVersion, 0).wallMs;
+  return plan.isOfSession || ageMs > MAX_RETRY_AGE_MS + connection.view().maxDriftMs;
+}
+
+/** The STALE error of a read, with advice that fits what the replicas have responded. */
+export function staleError(
+  connection: Connection,
+  plan: Plan,
+  message: string,
+  details: KvErrorDetails,
+): KvError {
+  const { receipt } = details;
+  const remedy = plan.isOfSession ? SESSION_REMEDY : READ_REMEDY;
+  if (isWriteLost(connection, plan, receipt)) {
+    const lost = plan.isOfSession
+      ? 'a write that this session has seen is lost, so start a new session'
+      : 'no replica has that write';
+    return new KvError('STALE', `${message}; ${lost}`, {
+      ...details,
+      retryable: false,
+      advice: `No replica has the write, as after a restore, a rescue or the loss of a disk. Retrying does not help, so ${remedy}.`,
+    });
+  }
+  if (receipt === undefined || plan.minVersion.length === 0)
+    return new KvError('STALE', message, details);
+  const holders = possibleHolders(plan, receipt);
+  const retry =
+    holders.length === 0
+      ? 'No replica has the write, but it may still be in flight. Retry.'
+      : `The write may be on ${holders.join(' or ')}, which the read did not reach. Retry, and see \`kvctl cluster status\`.`;
+  const advice = `${retry} If the write was lost, as in a restore or with a disk, ${remedy}.`;
+  return new KvError('STALE', message, { ...details, advice });
+}
+
+/** The replicas that have not shown that they lack `minVersion`. */
+function possibleHolders({ minVersion }: Plan, { replicas }: Receipt): string[] {
+  const wanted = readVersion(minVersion, 0);
+  return replicas
+    .filter(
+      ({ result, version }) =>
+        result !== 'ok' || (version !== undefined && compareVersions(version, wanted) >= 0),
+    )
+    .map(({ node }) => node);
+}
