@@ -1,11 +1,11 @@
 import { decodeText, isThenable, type Codec, type JsonFormat } from '../codec.js';
 import { findLoss, reportDroppedField, reportLoss } from '../lossy-json.js';
 import { decodeValue } from '../requests/entry.js';
-import { JsonMerge, OriginIndex, type Origin } from './json-merge.js';
+import { JsonMerge, OriginIndex, type JsonOrigin } from './json-merge.js';
 import { describeValue, isSameJson, parseJsonTree, type JsonNode } from './json-tree.js';
 
 /** A decoded value as it was before the callback could change it, with its stored text. */
-export class JsonSnapshot implements Origin {
+export class JsonSnapshot implements JsonOrigin {
   /** Undefined if encoding the value gives exactly the stored text, as it usually does. */
   readonly #read: JsonNode | undefined;
   #stored: JsonNode | undefined;
@@ -93,7 +93,7 @@ export class JsonEditor {
 /** Returns the merge that keeps most of the stored form, and still has the callback's changes. */
 function chooseMerge(
   next: JsonNode,
-  origin: Origin | undefined,
+  origin: JsonOrigin | undefined,
   index: OriginIndex,
   decode: (text: string) => JsonNode,
   snapshots: readonly JsonSnapshot[],

@@ -5,7 +5,7 @@ import { childAt, childrenOf, isSameJson, normalizedText, type JsonNode } from '
 import { matchItems } from './match-items.js';
 
 /** A value or a part of it, as the callback received it and as it is stored. */
-export interface Origin {
+export interface JsonOrigin {
   readonly read: JsonNode;
   /** Undefined if the codec produced this part, for example as a default. */
   readonly stored: JsonNode | undefined;
@@ -16,11 +16,11 @@ export type Keep = 'all' | 'unknown fields' | 'digits';
 
 /** Finds the stored form of objects and rounded integers, wherever a callback has moved them. */
 export class OriginIndex {
-  readonly objects = new Map<unknown, Origin>();
+  readonly objects = new Map<unknown, JsonOrigin>();
   /** The stored digits by their rounded text. Undefined if several integers round to that text. */
   readonly digits = new Map<string, string | undefined>();
 
-  addObjects({ read, stored }: Origin): void {
+  addObjects({ read, stored }: JsonOrigin): void {
     if (stored === undefined) return;
     if (read.value && (read.fields ?? read.items)) this.objects.set(read.value, { read, stored });
     if (read.items?.length !== stored.items?.length) return;
@@ -59,7 +59,7 @@ export class JsonMerge {
 
   constructor(
     next: JsonNode,
-    origin: Origin | undefined,
+    origin: JsonOrigin | undefined,
     private readonly index: OriginIndex,
     private readonly keep: Keep,
   ) {
@@ -81,7 +81,7 @@ export class JsonMerge {
     );
   }
 
-  #merge(next: JsonNode, given: Origin | undefined, path: JsonPath): string {
+  #merge(next: JsonNode, given: JsonOrigin | undefined, path: JsonPath): string {
     const isInPlace = given !== undefined && given.read.value === next.value;
     const origin = (isInPlace ? undefined : this.index.objects.get(next.value)) ?? given;
     const { read, stored } = origin ?? {};
@@ -100,7 +100,7 @@ export class JsonMerge {
 
   #mergeObject(
     fields: ReadonlyMap<string, JsonNode>,
-    origin: Origin | undefined,
+    origin: JsonOrigin | undefined,
     path: JsonPath,
   ): string {
     const readFields = origin?.read.fields;
@@ -121,15 +121,18 @@ export class JsonMerge {
     return `{${members.join()}}`;
   }
 
-  #mergeArray(next: JsonNode, origin: Origin | undefined, path: JsonPath): string {
+  #mergeArray(next: JsonNode, origin: JsonOrigin | undefined, path: JsonPath): string {
     const origins = origin?.read.items ? this.#traceItems(next, origin, path) : [];
     const items = next.items?.map((item, at) => this.#merge(item, origins[at], [...path, at]));
     return `[${items?.join()}]`;
   }
 
-  #traceItems(next: JsonNode, origin: Origin, path: JsonPath): (Origin | undefined)[] {
+  #traceItems(next: JsonNode, origin: JsonOrigin, path: JsonPath): (JsonOrigin | undefined)[] {
     const [read = [], stored] = [origin.read.items, origin.stored?.items];
-    const originAt = (at: number): Origin => ({ read: read[at] as JsonNode, stored: stored?.[at] });
+    const originAt = (at: number): JsonOrigin => ({
+      read: read[at] as JsonNode,
+      stored: stored?.[at],
+    });
     if (stored && (stored.length !== read.length || this.keep !== 'all')) {
       this.dropped ??= findHidden(origin, path);
       this.#guessed.push({ path, node: next });
@@ -165,7 +168,7 @@ export class JsonMerge {
 }
 
 /** Finds a stored field or array item that the codec hides from the callback. */
-function findHidden({ read, stored }: Origin, path: JsonPath): JsonPath | undefined {
+function findHidden({ read, stored }: JsonOrigin, path: JsonPath): JsonPath | undefined {
   if (!(read.fields && stored?.fields) && !(read.items && stored?.items)) return undefined;
   const readItems = new Set(read.items?.map(({ text }) => text));
   for (const [step, child] of childrenOf(stored)) {
@@ -180,7 +183,7 @@ function findHidden({ read, stored }: Origin, path: JsonPath): JsonPath | undefi
 
 /** Finds a part that the codec has converted to one of `texts`. */
 function findConverted(
-  { read, stored }: Origin,
+  { read, stored }: JsonOrigin,
   texts: ReadonlySet<string>,
   path: JsonPath,
 ): JsonPath | undefined {
