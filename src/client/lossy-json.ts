@@ -62,8 +62,10 @@ export function reportDroppedField(path: JsonPath, strict: boolean): void {
 
 /** Formats a path as in `value.items[3].tags`. */
 export function formatPath(path: JsonPath): string {
-  const isName = (step: string | number) => /^[a-z_$][\w$]*$/i.test(String(step));
-  return `value${path.map((step) => (isName(step) ? `.${step}` : `[${JSON.stringify(step)}]`)).join('')}`;
+  const steps = path.map((step) =>
+    /^[a-z_$][\w$]*$/i.test(String(step)) ? `.${step}` : `[${JSON.stringify(step)}]`,
+  );
+  return `value${steps.join('')}`;
 }
 
 function report(problem: string, strict: boolean): void {

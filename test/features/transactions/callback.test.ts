@@ -19,6 +19,8 @@ async function increment(tx: Tx, key = 'n'): Promise<number> {
   return next;
 }
 
+const keys = (count: number) => upTo(count).map(String);
+
 function countCommits(): { count: number } {
   const commits = { count: 0 };
   around(Commits, 'commit', (commit, given) => (commits.count++, commit(...given)));
@@ -144,8 +146,6 @@ describe('a transaction', () => {
 });
 
 describe('misuse of a transaction', () => {
-  const keys = (count: number) => upTo(count).map(String);
-
   test(
     'is reported, and writes nothing',
     scene(async (kv) => {

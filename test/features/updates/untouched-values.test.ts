@@ -200,11 +200,16 @@ describe('an update keeps', () => {
 
   test('the expiry of an earlier put of the same saga step or transaction', async () => {
     const kv = fresh();
-    const run = ({ tx }: Loose) => {
-      tx.put('saga', 'v', { ttlMs: HOUR_MS });
-      tx.update('saga', (value: string) => value);
-    };
-    await kv.saga('s', [{ name: 'step', run }]).run('run', 0);
+    const saga = kv.saga('s', [
+      {
+        name: 'step',
+        run({ tx }) {
+          tx.put('saga', 'v', { ttlMs: HOUR_MS });
+          tx.update('saga', (value) => value);
+        },
+      },
+    ]);
+    await saga.run('run', 0);
     await kv.transaction(async (tx) => {
       tx.put('transaction', 'v', { ttlMs: HOUR_MS });
       tx.put('transaction', (await tx.get('transaction')) as string);

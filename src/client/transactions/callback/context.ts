@@ -37,7 +37,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
 
   in<T>(kv: KvOf<T>): TransactionContext<T> {
     this.#run.reserve([]);
-    return new CallbackContext(this.#kv.of(kv), this.#run, this as CallbackContext<unknown>);
+    return new CallbackContext(this.#kv.of(kv), this.#run, this);
   }
 
   async get(key: Key, extra?: unknown): Promise<V | undefined> {
