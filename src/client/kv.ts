@@ -265,7 +265,9 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    *   requests. This includes calls on queues, streams and adapters.
    * - Locks and leaderships are released, and their signals are aborted.
    * - Scans, watches, and calls waiting for a lock or leadership reject with UNAVAILABLE.
-   * - `observe` ends. Workers and saga runs stop, so other processes can take over their work.
+   * - Workers abort their jobs' signals, give handlers half a second to end, and requeue the jobs
+   *   without using up an attempt. With `retries: 0`, interrupted jobs become dead letters instead.
+   * - `observe` ends. Saga runs stop, and other processes can take them over when their leases end.
    */
   close(): Promise<void>;
 }

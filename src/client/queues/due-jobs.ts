@@ -62,8 +62,8 @@ export class DueJobs<T> {
   }
 
   /** Must be called for each job of `next`, once the worker is done with it. */
-  ended(name: string): void {
-    this.#view.ended(name);
+  ended(name: string, isDeleted = false): void {
+    this.#view.ended(name, isDeleted);
     this.#ranges?.ended(name);
   }
 

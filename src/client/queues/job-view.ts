@@ -3,6 +3,7 @@ import { compareVersions, type Version } from '../../core/records/version.js';
 import { keyAfter } from '../../core/scans/key-range.js';
 import { DEFAULT_PAGE_SIZE } from '../bulk/scan.js';
 import {
+  AFTER_LAST_KEY,
   FIRST_KEY,
   textOf,
   Unreadable,
@@ -55,6 +56,9 @@ interface Ranges {
  *
  * Scans find every job in the end, also those whose lease has run out, which writes nothing. They
  * are repeated, so they fetch only keys and versions, and a value is read just before its claim.
+ *
+ * The view also knows when the first job outside of it becomes due. As long as a watch reports all
+ * changes, no sweep is needed before then.
  */
 export class JobView<T> {
   /** By key. Each look makes a new map. */
@@ -74,31 +78,53 @@ export class JobView<T> {
   readonly #own = new Set<string>();
   /** Where the last look began. */
   #front = FIRST_KEY;
+  /** Whether a job may have been missed or dropped since the last sweep began. */
+  #isIncomplete = true;
+  /** The key before which the last sweep ended, until the first job from there on is known. */
+  #unexploredFrom: string | undefined;
+  /** No job in `#postponed` is due before this time. */
+  #postponedDueAtMs = Infinity;
+  /** No other job outside the view is due before this time, except for the unexplored ones. */
+  #delayedDueAtMs = Infinity;
 
   constructor(private readonly keys: QueueKeys<T>) {}
 
-  /** The watch has reported a put, or without `job` a delete. Returns whether the job is in view. */
+  /**
+   * The watch has reported a put, or without `job` a delete. Returns whether the worker must wake up:
+   * the job is in view, or it is the next to come into view.
+   */
   changed(name: string, job?: FoundJob<Value<T>>): boolean {
     this.#overtaken?.add(name);
     this.#drop(name);
     this.#postponed.delete(name);
-    return job !== undefined && this.#note(name, job, dueAtMsOf(job.value));
+    if (job === undefined) return false;
+    const dueAtMs = dueAtMsOf(job.value);
+    const isNext = dueAtMs < Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs);
+    return this.#note(name, job, dueAtMs) || isNext;
   }
 
-  /** The worker is done with a job of {@link take}. */
-  ended(name: string): void {
+  /** The worker is done with a job of {@link take}. Unless it was deleted, a sweep must find it again. */
+  ended(name: string, isDeleted: boolean): void {
     this.#own.delete(name);
+    if (!isDeleted) this.invalidate();
+  }
+
+  /** Makes another sweep necessary, even if one is in flight. */
+  invalidate(): void {
+    this.#isIncomplete = true;
   }
 
   /** Empties the view. The next look begins at the start of the queue. */
   forget(): void {
     this.#clear();
     this.#sweptAtMs = 0;
+    this.invalidate();
   }
 
   /** Scans the page of jobs that follows the view. False if there is none, or no room for it. */
   async extend(signal: AbortSignal): Promise<boolean> {
     if (this.#moreFrom === undefined || this.jobs.size > MAX_JOBS - PAGE_JOBS) return false;
+    this.invalidate();
     await this.#scanKeys(this.#moreFrom, PAGE_JOBS, new Map(), signal);
     return true;
   }
@@ -125,8 +151,40 @@ export class JobView<T> {
     return false;
   }
 
-  isSweepDue(): boolean {
-    return Math.abs(this.nowMs() - this.#sweptAtMs) >= this.#sweepEveryMs;
+  /** The time until the pause after the last sweep is over; 0 or less if it is. */
+  sweepAllowedInMs(): number {
+    return this.#sweepEveryMs - Math.abs(this.nowMs() - this.#sweptAtMs);
+  }
+
+  /** The time until {@link catchUp} has work to do, provided that the watch reports every change. */
+  catchUpInMs(): number {
+    const allowedInMs = this.sweepAllowedInMs();
+    if (this.#unexploredFrom !== undefined) return allowedInMs;
+    return Math.max(allowedInMs, this.#sweepNeededInMs());
+  }
+
+  /**
+   * Sweeps if a job outside the view may be due soon. Delayed jobs are explored only here, in place of
+   * a sweep, so a worker that must sweep anyway does not pay for it.
+   */
+  async catchUp(count: number, signal: AbortSignal): Promise<void> {
+    if (this.#unexploredFrom !== undefined && this.#sweepNeededInMs() > 0) {
+      const range = { gte: this.#unexploredFrom, lt: AFTER_LAST_KEY, keysOnly: true, limit: 1 };
+      for await (const { key } of this.keys.jobs.scan({ ...range, signal }))
+        this.#delayedDueAtMs = Math.min(this.#delayedDueAtMs, firstDueAtMs(textOf(key)));
+      this.#unexploredFrom = undefined;
+    }
+    // The job that set this time has usually been renewed or finished since.
+    this.#postponedDueAtMs = Infinity;
+    for (const { dueAtMs } of this.#postponed.values())
+      this.#postponedDueAtMs = Math.min(this.#postponedDueAtMs, dueAtMs);
+    if (this.#sweepNeededInMs() <= 0) await this.look(count, signal);
+  }
+
+  /** A sweep finds the jobs that are due in less than `SWEEP_MS`. */
+  #sweepNeededInMs(): number {
+    if (this.#isIncomplete || this.#moreFrom !== undefined) return 0;
+    return Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs) - SWEEP_MS + 1 - this.nowMs();
   }
 
   /** Builds the view anew: from the start of the queue if a sweep is due, or else from `#front`. */
@@ -134,10 +192,14 @@ export class JobView<T> {
     const { connection } = this.keys;
     const beganMs = connection.nowMs();
     const before = this.#clear();
-    const isSweep = this.isSweepDue();
+    const isSweep = this.sweepAllowedInMs() <= 0;
     const first = [...before.keys()].sort()[0] ?? this.#front;
-    if (isSweep) this.#front = FIRST_KEY;
-    else if (ranges !== undefined || first < this.#front) this.#front = first;
+    this.#isIncomplete = !isSweep;
+    if (isSweep) {
+      this.#front = FIRST_KEY;
+      this.#unexploredFrom = sortable(this.nowMs() + SWEEP_MS);
+      this.#delayedDueAtMs = Infinity;
+    } else if (ranges !== undefined || first < this.#front) this.#front = first;
     await this.#scanKeys(this.#front, Math.max(count, before.size), before, signal, ranges);
     if (!isSweep) return;
     this.#sweptAtMs = this.nowMs();
@@ -176,6 +238,9 @@ export class JobView<T> {
         if (!overtaken.has(name) && this.#note(name, { key, value, version }, dueAtMs)) count++;
         if (this.#isBeyond(name)) return;
       }
+    } catch (error) {
+      this.invalidate();
+      throw error;
     } finally {
       this.#overtaken = undefined;
     }
@@ -237,14 +302,17 @@ export class JobView<T> {
     if (dueAtMs > soonMs || (isNew && this.#isBeyond(name))) {
       this.#drop(name);
       const isPostponed = dueAtMs > soonMs && firstDueAtMs(name) <= soonMs;
-      if (isPostponed && this.#postponed.size < MAX_POSTPONED)
+      if (isPostponed && this.#postponed.size < MAX_POSTPONED) {
         this.#postponed.set(name, { version, dueAtMs });
+        this.#postponedDueAtMs = Math.min(this.#postponedDueAtMs, dueAtMs);
+      } else this.#delayedDueAtMs = Math.min(this.#delayedDueAtMs, dueAtMs);
       return false;
     }
     if (isNew && this.jobs.size >= MAX_JOBS) {
       this.#moreFrom = name;
       return false;
     }
+    this.#postponed.delete(name);
     this.#bytesInView -= bytesOf(this.jobs.get(name)?.value);
     const kept = this.#bytesInView + bytesOf(value) <= MAX_BYTES ? value : undefined;
     this.#bytesInView += bytesOf(kept);
@@ -274,8 +342,9 @@ export class JobView<T> {
   }
 }
 
+/** Reads no more digits than a time has, so that no foreign key seems later than the jobs after it. */
 function firstDueAtMs(name: string): number {
-  return Number.parseInt(name, 10) || 0;
+  return Number.parseInt(name.slice(0, AFTER_LAST_KEY.length), 10) || 0;
 }
 
 function dueAtMsOf(value: Value<unknown>): number {

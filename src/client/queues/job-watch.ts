@@ -4,12 +4,12 @@ import {
   claimOf,
   MAX_JOBS,
   PAGE_JOBS,
-  SWEEP_MS,
   type Candidate,
   type JobView,
   type NextJob,
 } from './job-view.js';
 import { STEAL_AFTER_MS, type JobSharding } from './job-sharding.js';
+import { schedulerOf } from './scheduler.js';
 
 /**
  * With more jobs in view, the watch pauses between pages. It then needs fewer pages, and several
@@ -21,16 +21,23 @@ const BACKLOG_PAUSE_MS = 100;
 const CALM_WINS = 8;
 /** Nodes without watches may have been upgraded after this time. */
 const WATCH_AGAIN_MS = 60_000;
+/** A healthy watch sends `resolved` about once a second. After this long without, scans resume. */
+const MAX_SILENCE_MS = 5_000;
 
 /**
  * Chooses jobs one by one, from a view that a watch keeps current. The watch tells of new jobs, and
- * of those that other workers have claimed.
+ * of those that other workers have claimed. Unless it is known to report every change, the queue is
+ * also swept periodically.
  */
 export class JobWatch<T> {
   /** The next job is drawn at random from this many of the oldest. */
   #spread = 1;
   /** Jobs that came between the last look and the start of the watch need another look. */
   #gap: 'open' | 'ended' | undefined;
+  /** The wall time at which the first `resolved` arrived, since the watch began or was reset. */
+  #startedAtMs = Infinity;
+  /** Until this monotonic time the watch replaces periodic sweeps. Undefined until it is confirmed. */
+  #trustedUntilMs: number | undefined;
 
   constructor(
     private readonly keys: QueueKeys<T>,
@@ -41,13 +48,20 @@ export class JobWatch<T> {
   /** The watch has been ended on purpose, and misses changes until it runs again. */
   interrupted(): void {
     this.#gap = 'open';
+    this.#distrust();
   }
 
   /** Scans the queue if the watch cannot have told everything. */
   async refresh(isFast: boolean, signal: AbortSignal): Promise<void> {
-    const isStale = this.view.isSweepDue() || this.#gap === 'ended';
-    if (this.#gap === 'ended') this.#gap = undefined;
-    if (isStale) await this.view.look(isFast ? MAX_JOBS : PAGE_JOBS, signal);
+    if (this.#refreshInMs() > 0) return;
+    const count = isFast ? MAX_JOBS : PAGE_JOBS;
+    await schedulerOf(this.keys.connection).scanInTurn(() => {
+      const hasGap = this.#gap === 'ended';
+      if (hasGap) this.#gap = undefined;
+      return hasGap || this.#trustedForMs() <= 0
+        ? this.view.look(count, signal)
+        : this.view.catchUp(count, signal);
+    }, signal);
   }
 
   async next(signal: AbortSignal): Promise<NextJob<T>> {
@@ -56,7 +70,7 @@ export class JobWatch<T> {
       let job = this.#choose(Infinity);
       if (typeof job === 'number' && (await this.view.extend(signal))) continue;
       if (typeof job === 'number') job = this.#choose(STEAL_AFTER_MS);
-      if (typeof job === 'number') return job;
+      if (typeof job === 'number') return Math.max(Math.min(job, this.#refreshInMs()), 0);
       const found = await this.view.take(job, signal);
       if (found !== undefined) return found;
     }
@@ -74,8 +88,9 @@ export class JobWatch<T> {
     try {
       for await (const change of jobs.watch({ gte: FIRST_KEY, from: 'now', signal })) {
         if (signal.aborted) return;
-        if (change.type === 'resolved' && this.#gap === 'open') {
-          this.#gap = 'ended';
+        if (change.type === 'resolved' && this.#resolved(change.atMs)) onChange();
+        if (change.type === 'reset') {
+          this.#distrust();
           onChange();
         }
         if (change.type !== 'put' && change.type !== 'delete') continue;
@@ -90,17 +105,55 @@ export class JobWatch<T> {
         ({ token } = change);
       }
     } catch (error) {
+      this.#distrust();
+      onChange();
       // With nodes that cannot be watched, the scans do all the work.
       if (!(error instanceof KvError && error.code === 'NOT_SUPPORTED')) throw error;
       await connection.pause(WATCH_AGAIN_MS, signal);
     }
   }
 
+  /**
+   * Returns whether a scan has become necessary.
+   *
+   * A watch does not report a job that was on its feeder's disk when it began, and a scan misses that
+   * job until it reaches other replicas. A resolved timestamp after the start proves that it has, so
+   * it confirms the watch, and one more sweep completes the view.
+   */
+  #resolved(atMs: number): boolean {
+    const { connection } = this.keys;
+    const hasGap = this.#gap === 'open';
+    if (hasGap) this.#gap = 'ended';
+    // The minimum also follows a clock that is set back.
+    this.#startedAtMs = Math.min(this.#startedAtMs, connection.wallMs());
+    const wasConfirmed = this.#trustedUntilMs !== undefined;
+    if (!wasConfirmed && atMs <= this.#startedAtMs) return hasGap;
+    this.#trustedUntilMs = connection.nowMs() + MAX_SILENCE_MS;
+    if (!wasConfirmed) this.view.invalidate();
+    return !wasConfirmed;
+  }
+
+  #distrust(): void {
+    this.#startedAtMs = Infinity;
+    this.#trustedUntilMs = undefined;
+  }
+
+  #trustedForMs(): number {
+    return (this.#trustedUntilMs ?? -Infinity) - this.keys.connection.nowMs();
+  }
+
+  /** The time until `refresh` may have to scan; 0 or less if that is now. */
+  #refreshInMs(): number {
+    if (this.#gap === 'ended') return 0;
+    const { view } = this;
+    return Math.min(view.catchUpInMs(), Math.max(this.#trustedForMs(), view.sweepAllowedInMs()));
+  }
+
   /** Jobs of other workers count when they have been due for `stealAfterMs`. */
   #choose(stealAfterMs: number): Candidate<T> | number {
     const nowMs = this.view.nowMs();
     const due: Candidate<T>[] = [];
-    let waitMs = SWEEP_MS;
+    let waitMs = Infinity;
     for (const job of this.view.jobs.values()) {
       const inMs = job.dueAtMs - nowMs + (this.sharding.isOwn(job.hash) ? 0 : stealAfterMs);
       if (inMs > 0) waitMs = Math.min(waitMs, inMs);

@@ -1,4 +1,5 @@
 import { KvError } from '../../core/errors.js';
+import type { CancelTimer } from '../../io/ports/timers.js';
 import { guardedController, reasonOf } from '../reason.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import {
@@ -18,6 +19,7 @@ export interface Work<T> extends QueueKeys<T> {
   readonly retries: number;
   readonly backoffMs: number;
   readonly leaseMs: number;
+  readonly timeoutMs: number | undefined;
   /** Never throws. */
   readonly report: (error: unknown, job?: Job) => void;
   /** Fires when the worker takes no more jobs. */
@@ -27,6 +29,12 @@ export interface Work<T> extends QueueKeys<T> {
 }
 
 export const MAX_BACKOFF_MS = 3_600_000;
+/** How long a handler has to end after a deadline or `close`, before its job goes on without it. */
+export const HANDLER_GRACE_MS = 500;
+const TIMEOUT_DETAILS = {
+  outcome: 'unknown',
+  advice: 'Make the handler faster, or raise the timeoutMs of the worker.',
+} as const;
 
 /**
  * One attempt at a job. To claim a job is to put off the time at which it is due, as with the
@@ -35,7 +43,16 @@ export const MAX_BACKOFF_MS = 3_600_000;
 export class Attempt<T> {
   readonly startedAtMs: number;
   readonly name: string;
-  readonly #lost = guardedController();
+  /** Whether this attempt has succeeded and deleted the job. */
+  isFinished = false;
+  /** Aborts the signal of the job. */
+  readonly #controller = guardedController();
+  /** Whether the signal had fired when the handler ended, or was abandoned. */
+  #wasInterrupted = true;
+  /** Set if the time limit is what has aborted the signal. */
+  #timeoutError: KvError | undefined;
+  /** Set once the worker waits only `HANDLER_GRACE_MS` more for the handler. */
+  #cancelGrace: CancelTimer | undefined;
   /** When the request was sent that last set the lease. */
   #leasedAtMs: number;
   /** `#leasedAtMs` by the clock that counts sleep. */
@@ -72,18 +89,22 @@ export class Attempt<T> {
 
   /** Rejects if the result cannot be stored. The job then comes back when its lease ends. */
   async run(handler: JobHandler<T>, onHandled: () => void): Promise<void> {
-    const { retries, backoffMs, aborting } = this.work;
+    const { connection, retries, backoffMs, aborting } = this.work;
+    const { leaving } = connection;
     const before = this.found.value.attempts;
     if (before > retries) return this.#bury('The worker died or lost its connection.');
-    if (aborting.aborted) return this.giveBack(0);
+    if (aborting.aborted || leaving.aborted) return this.giveBack(0);
     const thrown = await this.#handle(handler);
     onHandled();
     // A handler whose signal has fired may have returned in the middle of its work.
-    const { signal } = this.#lost;
-    if (thrown === undefined && !signal.aborted) return this.#finish();
-    // The handler may also have done all its work, and without retries no job may be done twice.
-    if (aborting.aborted && (retries > 0 || thrown !== undefined)) return this.giveBack(0);
-    if (before === retries) return this.#bury(thrown ?? reasonOf(signal.reason, MAX_ERROR_LENGTH));
+    if (thrown === undefined && !this.#wasInterrupted) return this.#finish();
+    const reason: unknown = this.#controller.signal.reason;
+    // The handler may also have done all its work, and without retries no job may be done twice. A
+    // throw after `close` does not prove otherwise: any request of the handler fails then.
+    const mayRunAgain = retries > 0 || (thrown !== undefined && reason === aborting.reason);
+    const isShutdown = this.#wasInterrupted && (aborting.aborted || leaving.aborted);
+    if (isShutdown && mayRunAgain && !this.#timeoutError) return this.giveBack(0);
+    if (before === retries) return this.#bury(thrown ?? reasonOf(reason, MAX_ERROR_LENGTH));
     const delayMs = Math.min(backoffMs * 2 ** Math.min(before, 32), MAX_BACKOFF_MS);
     return this.#release(before + 1, delayMs);
   }
@@ -93,27 +114,69 @@ export class Attempt<T> {
     return this.#release(this.found.value.attempts, delayMs);
   }
 
-  /** Resolves with the handler's error as text, or undefined if it has returned. */
+  /**
+   * Runs the handler until it ends, or is abandoned after the time limit or `close`. Resolves with
+   * its error as text, if it has thrown one of its own.
+   */
   async #handle(handler: JobHandler<T>): Promise<string | undefined> {
-    const { value } = this.found;
+    const { connection, timeoutMs, report } = this.work;
+    const { signal } = this.#controller;
     const id = givenIdIn(this.name) ?? this.name;
-    const job = { id, attempt: value.attempts + 1, signal: this.#lost.signal };
+    const job = { id, attempt: this.found.value.attempts + 1, signal };
+    let abandon!: (result: undefined) => void;
+    const abandoned = new Promise<undefined>((resolve) => (abandon = resolve));
+    const interrupt = (reason: unknown): void => {
+      this.#cancelGrace ??= connection.timers.after(HANDLER_GRACE_MS, () => abandon(undefined));
+      this.#controller.abort(reason);
+    };
+    const timeOut = (): void => {
+      const message = `The job has exceeded its time limit of ${timeoutMs} ms (timeoutMs).`;
+      const error = new KvError('TIMED_OUT', message, TIMEOUT_DETAILS);
+      const isFirst = !signal.aborted;
+      interrupt(error);
+      if (isFirst) report((this.#timeoutError = error), job);
+    };
+    const cancelTimeout =
+      timeoutMs === undefined ? undefined : connection.timers.after(timeoutMs, timeOut);
+    // A handler whose signal has fired earlier has had its time to end.
+    const onClose = {
+      abort: (reason: unknown) => (signal.aborted ? abandon(undefined) : interrupt(reason)),
+    };
+    abortWith(connection.leaving, onClose);
     const stopRenewing = this.#keepLease();
     try {
-      await handler(value.data, job);
+      return await Promise.race([this.#call(handler, job), abandoned]);
+    } finally {
+      stopRenewing();
+      releaseFrom(connection.leaving, onClose);
+      cancelTimeout?.();
+      this.#cancelGrace?.();
+    }
+  }
+
+  async #call(handler: JobHandler<T>, job: Job): Promise<string | undefined> {
+    // Set in a microtask, which runs after the end of a handler that has settled before the abort.
+    let isAborted = false;
+    job.signal.addEventListener('abort', () => {
+      void Promise.resolve().then(() => (isAborted = true));
+    });
+    try {
+      await handler(this.found.value.data, job);
       return undefined;
     } catch (error) {
+      if (this.#timeoutError) return undefined;
       this.work.report(error, job);
       return reasonOf(error, MAX_ERROR_LENGTH);
     } finally {
-      stopRenewing();
+      this.#wasInterrupted = isAborted;
     }
   }
 
   #keepLease(): () => void {
     const { connection, leaseMs, report, aborting } = this.work;
     const { timers } = connection;
-    const lose = () => this.#lost.abort(new KvError('TIMED_OUT', 'The lease of the job is lost.'));
+    const lose = () =>
+      this.#controller.abort(new KvError('TIMED_OUT', 'The lease of the job is lost.'));
     const loseAtEnd = () =>
       timers.after(Math.max(0, this.#leasedAtMs + leaseMs - connection.nowMs()), lose);
     let cancelEnd = loseAtEnd();
@@ -131,17 +194,16 @@ export class Attempt<T> {
       renew: startRenewal,
       lose,
     });
-    const signals = [connection.leaving, aborting];
     const stop = (): void => {
       isOver = true;
       cancelEnd();
       cancelRenewals();
       stopGuard();
-      for (const signal of signals) releaseFrom(signal, this.#lost);
+      releaseFrom(aborting, this.#controller);
     };
-    this.#lost.signal.addEventListener('abort', stop);
-    if (connection.leaving.aborted) lose();
-    else for (const signal of signals) abortWith(signal, this.#lost);
+    // A lease that ran out during the grace period would look like a crash.
+    this.#controller.signal.addEventListener('abort', () => this.#cancelGrace ?? stop());
+    abortWith(aborting, this.#controller);
     return stop;
   }
 
@@ -154,6 +216,7 @@ export class Attempt<T> {
     // A plain delete is cheaper, but could lose to a renewal that is in flight.
     const consistency = this.#wasRenewed ? 'LINEARIZABLE' : 'QUORUM';
     await this.#retrying(() => jobs.delete(this.found.key, { consistency }));
+    this.isFinished = true;
   }
 
   async #release(attempts: number, delayMs: number): Promise<void> {
@@ -197,7 +260,7 @@ export class Attempt<T> {
     return !(record instanceof Unreadable) && record?.claim === this.holder;
   }
 
-  /** Outlasts failures of the cluster. A worker that is stopping tries once more. */
+  /** Outlasts failures of the cluster. A worker that is stopping or closing tries once more. */
   async #retrying<R>(request: () => Promise<R>): Promise<R> {
     const { connection, stopping, report } = this.work;
     for (let failures = 0; ; failures++) {
@@ -205,7 +268,7 @@ export class Attempt<T> {
       try {
         return await request();
       } catch (error) {
-        if (isLast || !isTransient(error) || connection.leaving.aborted) throw error;
+        if (isLast || !isTransient(error)) throw error;
         // The plain delete of a finished job makes its key refuse requests that were sent before.
         if (failures === 0 && error.code === 'REFUSED') continue;
         report(error);

@@ -59,8 +59,8 @@ export interface Job {
   /** The attempt number, starting at 1. */
   readonly attempt: number;
   /**
-   * Aborted when the worker loses the job or the `stop` timeout elapses. After that, the job does
-   * not count as completed even if the handler returns.
+   * Aborted when the worker loses the job, the job's time limit or the `stop` timeout elapses, or the
+   * connection is closed. After that, the job does not count as completed even if the handler returns.
    */
   readonly signal: AbortSignal;
 }
@@ -84,7 +84,14 @@ export interface WorkOptions {
    */
   readonly leaseMs?: number | undefined;
   /**
-   * Called when a handler fails (with `job`) or a request fails (without it). The worker keeps
+   * The time limit for each attempt, 1 to 86,400,000. When it elapses, `job.signal` is aborted with
+   * TIMED_OUT and the attempt fails. A handler that is still running half a second later is
+   * abandoned: it no longer counts against `concurrency` or delays `stop`, and may overlap with the
+   * next attempt. Default: no limit.
+   */
+  readonly timeoutMs?: number | undefined;
+  /**
+   * Called when a handler fails or times out (with `job`), or a request fails (without it). The worker keeps
    * running. Default: emit a process warning for errors that are not transient.
    */
   readonly onError?: ((error: unknown, job?: Job) => unknown) | undefined;
@@ -93,7 +100,7 @@ export interface WorkOptions {
 export interface QueueWorker extends AsyncDisposable {
   /**
    * Stops claiming jobs and waits for running jobs to finish. Call it before closing the
-   * connection. When awaited inside a handler, it waits only for handlers that are not also
+   * connection, which would interrupt them. When awaited inside a handler, it waits only for handlers that are not also
    * awaiting it.
    */
   stop(options?: StopOptions): Promise<void>;

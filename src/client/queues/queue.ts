@@ -116,7 +116,7 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
       reportExtra(connection, 'queue.tryAdd', extra);
       return connection.call(() => add(data, options ?? {}));
     },
-    work: (handler, options = {}) => startWorker(keysOf<T>(context), handler, options),
+    work: (handler, options = {}) => startWorker(keys, handler, options),
     async stats(extra?: unknown) {
       reportExtra(connection, 'queue.stats', extra);
       return connection.call(() => statsOf(keys));

@@ -39,9 +39,13 @@ export class Suspects<T> {
     return true;
   }
 
+  get hasDeferred(): boolean {
+    return this.#deferred.size > 0;
+  }
+
   /** Whether it is the turn of a suspect that was deferred. */
   get hasNext(): boolean {
-    return this.#deferred.size > 0 && this.mayStart;
+    return this.hasDeferred && this.mayStart;
   }
 
   defer(key: Uint8Array): void {

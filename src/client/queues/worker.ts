@@ -3,27 +3,26 @@ import { callGuarded, reasonOf } from '../reason.js';
 import { checkFunction, checkInteger } from '../requests/request-options.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import { DueJobs } from './due-jobs.js';
-import { Attempt, MAX_BACKOFF_MS, type Work } from './job.js';
+import { Attempt, HANDLER_GRACE_MS, MAX_BACKOFF_MS, type Work } from './job.js';
 import { AFTER_LAST_KEY, setAside, textOf, Unreadable, type QueueKeys } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
 import { SWEEP_MS } from './job-view.js';
 import { isTransient } from '../pattern-context.js';
 import type { Job, JobHandler, QueueWorker, StopOptions, WorkOptions } from './queue-types.js';
+import { schedulerOf } from './scheduler.js';
 import { Suspects } from './suspects.js';
 import { Tasks } from '../tasks.js';
 import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js';
 
-/** The wall clock may be set, so a worker looks at it this often. That sends nothing. */
-const LOOK_MS = 100;
+/** How often a worker checks whether it is the turn of a deferred suspect. That sends nothing. */
+const SUSPECT_CHECK_MS = 100;
 /** A worker is fast if it ends a job at least this often, all its handlers together. */
 const FAST_MS = 8;
 const DAY_MS = 86_400_000;
-/**
- * How long `stop` waits after its deadline. The first half is for handlers to end, and the second
- * for giving back the jobs of those that have not.
- */
-const ABORT_GRACE_MS = 1_000;
+/** How long `stop` waits for giving back the jobs of handlers that have not ended. */
+const GIVE_BACK_MS = 500;
 
+/** `keys` must keep working while the connection closes, so that running jobs can be given back. */
 export function startWorker<T>(
   keys: QueueKeys<T>,
   handler: JobHandler<T>,
@@ -53,7 +52,7 @@ class Worker<T> implements QueueWorker {
   readonly #aborting = new AbortController();
   /** Attempts until their results are stored. */
   readonly #running = new Set<Attempt<T>>();
-  /** The attempts that count against `concurrency`: those whose handlers have not ended. */
+  /** The attempts that count against `concurrency`: those whose handlers are still awaited. */
   readonly #handling = new Set<Attempt<T>>();
   readonly #tasks: Tasks;
   #wake: (() => void) | undefined;
@@ -62,7 +61,7 @@ class Worker<T> implements QueueWorker {
   #handlerMs = 0;
 
   constructor(keys: QueueKeys<T>, handler: JobHandler<T>, options: WorkOptions) {
-    const { onError = warnIfLasting } = options;
+    const { timeoutMs, onError = warnIfLasting } = options;
     checkFunction('onError', onError);
     const { signal } = this.#stopping;
     this.#handler = handler;
@@ -72,6 +71,8 @@ class Worker<T> implements QueueWorker {
       retries: checkInteger('retries', options.retries ?? 3, 0, Number.MAX_SAFE_INTEGER),
       backoffMs: checkInteger('backoffMs', options.backoffMs ?? 1_000, 0, MAX_BACKOFF_MS),
       leaseMs: checkInteger('leaseMs', options.leaseMs ?? 30_000, 100, DAY_MS),
+      timeoutMs:
+        timeoutMs === undefined ? undefined : checkInteger('timeoutMs', timeoutMs, 1, DAY_MS),
       report: (error, job) => callGuarded(() => onError(error, job), 'An onError'),
       stopping: signal,
       aborting: this.#aborting.signal,
@@ -84,7 +85,9 @@ class Worker<T> implements QueueWorker {
     this.#tasks = new Tasks(keys.connection);
     this.#repeat(() => this.#due.follow(signal, () => this.#notify()));
     this.#repeat(() => this.#takeJob(signal));
-    this.#tasks.start(() => this.#untilDone(() => this.#setAsideStrays(signal)));
+    const scheduler = schedulerOf(keys.connection);
+    const setAsideStrays = () => scheduler.scanInTurn(() => this.#setAsideStrays(signal), signal);
+    this.#tasks.start(() => this.#untilDone(setAsideStrays));
   }
 
   async stop(options?: StopOptions): Promise<void> {
@@ -108,14 +111,13 @@ class Worker<T> implements QueueWorker {
     const { connection, report, retries } = this.#work;
     await connection.pause(timeoutMs, this.#tasks.over);
     this.#aborting.abort(new KvError('CANCELLED', 'The worker was stopped.'));
-    const halfMs = ABORT_GRACE_MS / 2;
-    await connection.pause(halfMs, this.#tasks.over);
+    await connection.pause(HANDLER_GRACE_MS, this.#tasks.over);
     // If the leases of running jobs ran out, the next worker would take this stop for a crash. So
     // they go back, unless they must not run twice.
     if (retries > 0)
       for (const attempt of this.#handling)
-        this.#tasks.start(() => attempt.giveBack(halfMs).catch(report));
-    await connection.pause(halfMs, this.#tasks.over);
+        this.#tasks.start(() => attempt.giveBack(GIVE_BACK_MS).catch(report));
+    await connection.pause(GIVE_BACK_MS, this.#tasks.over);
     deadline.abort();
   }
 
@@ -124,13 +126,14 @@ class Worker<T> implements QueueWorker {
     // The next job is claimed while the result of the last one is stored.
     const hasRoom =
       this.#handling.size < this.#concurrency && this.#running.size < 2 * this.#concurrency;
-    if (!hasRoom) return this.#rest(LOOK_MS);
+    if (!hasRoom) return this.#rest();
     const isFast = this.#handlerMs <= FAST_MS * this.#concurrency;
     const next = await (this.#suspects.hasNext
       ? this.#suspects.next(signal)
       : this.#due.next(isFast, signal));
     if (next === undefined || signal.aborted) return;
-    if (typeof next === 'number') return this.#rest(Math.min(next, LOOK_MS));
+    if (typeof next === 'number')
+      return this.#rest(this.#suspects.hasDeferred ? Math.min(next, SUSPECT_CHECK_MS) : next);
     const { key, value, version } = next;
     if (value instanceof Unreadable) {
       const settingAside = setAside(this.#work, { key, value, version });
@@ -142,7 +145,8 @@ class Worker<T> implements QueueWorker {
     if (isSuspect) this.#suspects.started(attempt);
     this.#running.add(attempt);
     this.#handling.add(attempt);
-    this.#tasks.start(() => this.#run(attempt));
+    // As a call, so that `close` waits until the job is finished or given back.
+    this.#tasks.start(() => this.#work.connection.call(() => this.#run(attempt)));
   }
 
   async #run(attempt: Attempt<T>): Promise<void> {
@@ -162,7 +166,7 @@ class Worker<T> implements QueueWorker {
       this.#work.report(error);
       await connection.pause(SWEEP_MS, this.#stopping.signal);
     }
-    this.#due.ended(attempt.name);
+    this.#due.ended(attempt.name, attempt.isFinished);
     this.#handling.delete(attempt);
     this.#running.delete(attempt);
     this.#suspects.ended(attempt);
@@ -207,12 +211,16 @@ class Worker<T> implements QueueWorker {
     this.#wake?.();
   }
 
-  async #rest(atMostMs: number): Promise<void> {
+  /** Waits for `#notify`. */
+  async #rest(atMostMs?: number): Promise<void> {
     if (this.#hasNews) return;
-    const cancel = this.#work.connection.timers.after(atMostMs, () => this.#notify());
+    const cancel =
+      atMostMs === undefined
+        ? undefined
+        : schedulerOf(this.#work.connection).setAlarm(atMostMs, () => this.#notify());
     await new Promise<void>((resolve) => {
       this.#wake = resolve;
     });
-    cancel();
+    cancel?.();
   }
 }

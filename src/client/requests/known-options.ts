@@ -135,7 +135,14 @@ export const KNOWN = {
 
   queueAdd: namesOf<AddOptions>()(['delayMs', 'id']),
   stop: namesOf<StopOptions>()(['timeoutMs']),
-  work: namesOf<WorkOptions>()(['concurrency', 'retries', 'backoffMs', 'leaseMs', 'onError']),
+  work: namesOf<WorkOptions>()([
+    'concurrency',
+    'retries',
+    'backoffMs',
+    'leaseMs',
+    'timeoutMs',
+    'onError',
+  ]),
 
   saga: namesOf<SagaOptions>()(['retries', 'concurrency', 'leaseMs', 'keepMs', 'onError']),
   sagaStep: namesOf<SagaStep<unknown, unknown>>()(['name', 'run', 'undo', 'undoOnFailure']),

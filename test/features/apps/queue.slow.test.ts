@@ -82,10 +82,15 @@ test.each([
 ])('the job of a worker that is gone %s', async (name, retries, expected, dead) => {
   const queue = at.kv.queue(name);
   await queue.add('mail');
-  const doomed = await at.connect();
-  const job = await hang(doomed.queue(name));
-  await doomed.close();
-  expect([job.signal.aborted, (await queue.stats()).running]).toEqual([true, 1]);
+  // Without retries, `stop` leaves the job of a stuck handler claimed, as a crash does.
+  let job: Job | undefined;
+  const doomed = queue.work((_data, given) => new Promise(() => (job = given)), {
+    ...LONG_LEASE,
+    retries: 0,
+  });
+  await eventually('it runs', () => job !== undefined);
+  await doomed.stop({ timeoutMs: 0 });
+  expect([job?.signal.aborted, (await queue.stats()).running]).toEqual([true, 1]);
   await at.store.advance(2 * HOUR_MS);
   const attempts: number[] = [];
   await using _ = queue.work((_data, { attempt }) => attempts.push(attempt), { retries });

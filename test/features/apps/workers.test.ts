@@ -24,6 +24,7 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
   const counts = { lost: 0, read: 0, watched: 0 };
   let serial = 0;
   let seed = 1;
+  const wallClock = { offsetMs: 1e12 };
   const write = (keyText: string, value?: Stored): void => {
     const key = Buffer.from(keyText);
     if (value === undefined) held.delete(keyText);
@@ -60,7 +61,7 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
     async *watch({ signal }: { signal: AbortSignal }) {
       if (!canWatch) throw new KvError('NOT_SUPPORTED', 'The nodes are too old.');
       const events = on(changes, 'change', { signal });
-      yield { type: 'resolved' };
+      yield { type: 'resolved', atMs: connection.wallMs() };
       for await (const event of events) {
         counts.watched += 1;
         yield* event as unknown[];
@@ -74,8 +75,10 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
     pause: (ms: number, ...signals: (AbortSignal | undefined)[]) =>
       Connection.prototype.pause.call({ timers: time.timers } as Connection, ms, ...signals),
     checkOpen() {},
+    call: (steps: () => Promise<unknown>) => steps(),
     nowMs: () => time.clock.monotonicMs(),
-    stamp: () => ({ wallMs: 1e12 + time.clock.monotonicMs() }),
+    wallMs: () => wallClock.offsetMs + time.clock.monotonicMs(),
+    stamp: () => ({ wallMs: wallClock.offsetMs + time.clock.monotonicMs() }),
     randomId: () => `${++serial}`,
     anyHash: () => (seed = (seed * 48_271) % 0x7fff_ffff),
   };
@@ -85,7 +88,7 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
     }
   };
   const keys = { jobs, connection } as unknown as QueueKeys<number>;
-  return { time, pause, held, changes, counts, add, keys };
+  return { time, pause, held, changes, counts, add, write, wallClock, keys };
 }
 
 test.each([
@@ -215,6 +218,30 @@ test('a job that outlasts its lease ten times stays with its worker', async () =
   }
   await time.advance(4_000);
   expect([held.size, signals.map(({ aborted }) => aborted)]).toEqual([0, [false]]);
+});
+
+test('a worker finds a job that only its feeder had when the watch began', async () => {
+  const { time, held, changes, wallClock, keys } = stage({ scanMs: TRIP_MS });
+  startWorker(keys, () => {}, {});
+  await time.advance(2_500);
+  // The job reaches the other replicas, which the watch does not report, and `resolved` advances.
+  const [name, value] = [sortable(1), { data: 0, dueAtMs: 0, attempts: 0 }];
+  held.set(name, { key: Buffer.from(name), value, version: ZERO_VERSION });
+  changes.emit('change', { type: 'resolved', atMs: wallClock.offsetMs + 2_000 });
+  await time.advance(1_000);
+  expect(held.size).toBe(0);
+});
+
+test('a sleeping worker notices that the wall clock has jumped past a due time', async () => {
+  const { time, held, write, wallClock, keys } = stage({ scanMs: TRIP_MS });
+  const dueAtMs = wallClock.offsetMs + 3_600_000;
+  write(sortable(dueAtMs), { data: 0, dueAtMs, attempts: 0 });
+  startWorker(keys, () => {}, {});
+  await time.advance(200);
+  expect(held.size).toBe(1);
+  wallClock.offsetMs += 3_600_000;
+  await time.advance(200);
+  expect(held.size).toBe(0);
 });
 
 test('a worker finds new jobs on nodes that cannot be watched, and reports no error', async () => {

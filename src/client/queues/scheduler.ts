@@ -1,0 +1,71 @@
+import { Permit, Window } from '../../core/load/window.js';
+import type { CancelTimer } from '../../io/ports/timers.js';
+import type { Connection } from '../connection.js';
+
+/** The cost of this many scans fits into the scan queue of a replica. */
+const SCAN_WINDOW = { calls: 32, bytes: Infinity };
+/** No timer reports a jump of the wall clock, so it is read this often. */
+const CLOCK_CHECK_MS = 100;
+
+interface Alarm {
+  readonly atWallMs: number;
+  readonly wake: () => void;
+}
+
+/** Schedules the scans and wake-ups of all workers of a connection, which may have thousands. */
+export class Scheduler {
+  readonly #scans = new Window(SCAN_WINDOW);
+  readonly #alarms = new Set<Alarm>();
+  #cancelClockCheck: CancelTimer | undefined;
+
+  constructor(private readonly connection: Connection) {}
+
+  /**
+   * Runs `scan` when few enough others are in flight, unless `signal` fires first. Otherwise workers
+   * that start together would overload the replicas.
+   */
+  async scanInTurn(scan: () => Promise<void>, signal: AbortSignal): Promise<void> {
+    const { connection } = this;
+    const permit = new Permit(connection.nowMs(), Infinity);
+    this.#scans.enter(permit, permit.arrivedMs);
+    try {
+      if (permit.state === 'waiting') await connection.waitFor(permit, Infinity, signal);
+      if (!signal.aborted) await scan();
+    } finally {
+      this.#scans.leave(permit, connection.nowMs());
+    }
+  }
+
+  /**
+   * Calls `wake` after `delayMs`, or earlier if the wall clock jumps past that time, as it does after
+   * a system sleep. The caller must cancel the alarm, also after it has fired.
+   */
+  setAlarm(delayMs: number, wake: () => void): CancelTimer {
+    const { connection } = this;
+    const alarm = { atWallMs: connection.wallMs() + delayMs, wake };
+    const cancelTimer = connection.timers.after(delayMs, wake);
+    this.#alarms.add(alarm);
+    this.#cancelClockCheck ??= connection.timers.every(CLOCK_CHECK_MS, () => this.#checkClock());
+    return () => {
+      cancelTimer();
+      this.#alarms.delete(alarm);
+    };
+  }
+
+  #checkClock(): void {
+    const nowMs = this.connection.wallMs();
+    for (const { atWallMs, wake } of this.#alarms) if (atWallMs <= nowMs) wake();
+    if (this.#alarms.size > 0) return;
+    this.#cancelClockCheck?.();
+    this.#cancelClockCheck = undefined;
+  }
+}
+
+const byConnection = new WeakMap<Connection, Scheduler>();
+
+export function schedulerOf(connection: Connection): Scheduler {
+  let scheduler = byConnection.get(connection);
+  if (scheduler === undefined)
+    byConnection.set(connection, (scheduler = new Scheduler(connection)));
+  return scheduler;
+}
