@@ -295,6 +295,13 @@ export class Group<T = unknown, R = unknown> {
     await this.retry.backOff();
   }
 
+  /** Keeps the queues busy for this time, but lets other groups commit. */
+  async pause(delayMs: number): Promise<void> {
+    const { connection, leftMs, signal } = this.retry;
+    this.#release();
+    await connection.pause(Math.min(delayMs, leftMs), signal);
+  }
+
   #failed(error: unknown): void {
     const concerned = this.#writers ?? this.calls;
     const { outcome } = error as Partial<KvError>;

@@ -245,6 +245,22 @@ describe('on a hot key', () => {
   );
 
   test(
+    'a connection that has won a conflict lets others commit before it continues',
+    scene(async (_, stage) => {
+      const clients = await Promise.all(upTo(4).map(() => numbers(stage)));
+      const winners: number[] = [];
+      await Promise.all(
+        clients.map(async (kv, client) => {
+          while (winners.length < 80)
+            await kv.transaction(increment).then(() => winners.push(client));
+        }),
+      );
+      const streaks = winners.join('').match(/(.)\1*/g) ?? [];
+      expect(Math.max(...streaks.map(({ length }) => length))).toBeLessThan(20);
+    }),
+  );
+
+  test(
     'a call that fails, hangs or is too large affects no other call',
     scene(async (kv) => {
       const queue = kv.queue<string>('large');

@@ -4,6 +4,7 @@ import type { BatchStrategy, Call, Group } from '../../key-queues/group.js';
 import { FUNCTIONS_MS } from '../../tuning.js';
 import { Commit, type CommitOutcome } from '../commit.js';
 import type { CallbackRun } from './callback-run.js';
+import { Contention } from './contention.js';
 import { PendingCommit } from './pending-commit.js';
 
 /** A transaction whose callback has run at least once. */
@@ -119,16 +120,26 @@ async function commit(
     const { timeoutMs, signal } = retry.next();
     parts.push(...(await insert.parts(parts, { timeoutMs, signal })));
   }
+  const { connection } = retry;
+  const sentMs = connection.nowMs();
   const outcome = await group.write<CommitOutcome>(
     calls.filter(({ task }) => task.run.hasWrites),
     (plan, outlet) => new Commit(retry, parts, plan, outlet),
   );
-  if (outcome?.kind === 'committed') return calls.forEach((call) => call.done('done'));
-  await group.backOff();
+  if (outcome === undefined) return;
+  const contention = Contention.of(connection);
+  const names = [...new Set(calls.flatMap((call) => call.names))];
+  if (outcome.kind === 'committed') {
+    for (const call of calls) call.done('done');
+    const pauseMs = contention.pauseAfterCommit(names, connection.nowMs() - sentMs);
+    return pauseMs > 0 ? group.pause(pauseMs) : undefined;
+  }
+  group.lost();
+  await group.pause(contention.pauseAfterConflict(names, group.first.retry.conflicts));
 
   // A later run may read a key whose queue the call is not in. Other calls of this connection could
   // then change that key before every commit.
-  const failed = outcome?.kind === 'check-failed' && outcome.part && latin1Of(outcome.part.key);
-  if (!failed || calls.some(({ names }) => names.includes(failed))) return;
+  const failed = outcome.kind === 'check-failed' && outcome.part && latin1Of(outcome.part.key);
+  if (!failed || names.includes(failed)) return;
   for (const call of calls) if (call.task.run.reads.has(failed)) call.done('requeue');
 }
