@@ -57,7 +57,7 @@ export function reportLoss(value: unknown, path: JsonPath, strict: boolean): voi
 /** Reports a stored field that the schema hides, and that an update cannot preserve. */
 export function reportDroppedField(path: JsonPath, strict: boolean): void {
   const problem = `${formatPath(path)} is stored but unknown to the schema, and this update drops it`;
-  report(`${problem}. Add it to the schema, or replace the value with cas.`, strict);
+  report(`${problem}. Make the update without the schema, through kv.withCodec(json()).`, strict);
 }
 
 /** Formats a path as in `value.items[3].tags`. */

@@ -2,7 +2,11 @@ import { KvError } from '../../core/errors.js';
 import { jsonCodec } from '../codec.js';
 import { formatPath, type JsonPath } from '../lossy-json.js';
 import { childAt, childrenOf, isSameJson, normalizedText, type JsonNode } from './json-tree.js';
-import { matchItems } from './match-items.js';
+import { compareItems, matchItems } from './match-items.js';
+
+const WITHOUT_SCHEMA = 'Make this update without the schema, through kv.withCodec(json()).';
+const AS_TEXT =
+  'Edit this value as text, through kv.withCodec(textCodec). Store large integers as strings.';
 
 /** A value or a part of it, as the callback received it and as it is stored. */
 export interface JsonOrigin {
@@ -29,8 +33,9 @@ export class OriginIndex {
   }
 
   addDigits(stored: JsonNode): void {
+    if (!/\d{16}/.test(stored.text)) return;
     for (const [, child] of childrenOf(stored)) this.addDigits(child);
-    if (!/^-?\d{16,}$/.test(stored.text) || Number.isSafeInteger(Number(stored.text))) return;
+    if (!/^-?\d+$/.test(stored.text) || Number.isSafeInteger(Number(stored.text))) return;
     const rounded = String(Number(stored.text));
     const isUnique = !this.digits.has(rounded) || this.digits.get(rounded) === stored.text;
     this.digits.set(rounded, isUnique ? stored.text : undefined);
@@ -71,13 +76,13 @@ export class JsonMerge {
     const readsAs = ({ path, node }: Located) =>
       isSameJson(path.reduce<JsonNode | undefined>(childAt, result), node);
     const altered = this.#guessed.find((part) => !readsAs(part));
-    if (altered) throw cannotPreserve(altered.path, 'the schema converts it');
+    if (altered) throw cannotPreserve(altered.path, 'the schema converts it', WITHOUT_SCHEMA);
     const ignored = this.#produced.find(readsAs);
     if (ignored === undefined) return;
     throw invalidValue(
       ignored.path,
       'cannot be changed, because the schema computes it from other stored fields',
-      'Change those fields through a Kv without the schema.',
+      WITHOUT_SCHEMA,
     );
   }
 
@@ -110,7 +115,9 @@ export class JsonMerge {
       const [read, stored] = [readFields?.get(name), storedFields?.get(name)];
       const isDefault = storedFields && !stored && isSameJson(read, field);
       if (isDefault && this.keep === 'all') continue;
-      const text = this.#merge(field, read && { read, stored }, [...path, name]);
+      const isEdit =
+        read && (read.value === field.value || compareItems(read, field) !== 'different');
+      const text = this.#merge(field, isEdit ? { read, stored } : undefined, [...path, name]);
       members.push(`${JSON.stringify(name)}:${text}`);
     }
     for (const [name, { text }] of storedFields ?? []) {
@@ -144,7 +151,12 @@ export class JsonMerge {
     for (const at of uncertain) {
       const itemPath = [...path, at];
       const converted = findConverted(originAt(at), untracedParts, itemPath);
-      if (converted) throw cannotPreserve(converted, 'its array item cannot be identified');
+      if (converted)
+        throw cannotPreserve(
+          converted,
+          'its array item cannot be identified',
+          `${WITHOUT_SCHEMA} Or modify the item in place.`,
+        );
       this.dropped ??= findHidden(originAt(at), itemPath);
     }
     return origins.map((at) => (at === undefined ? undefined : originAt(at)));
@@ -154,7 +166,8 @@ export class JsonMerge {
     const { text, value } = node;
     if (this.index.digits.has(text)) {
       const digits = this.index.digits.get(text);
-      if (digits === undefined) throw cannotPreserve(path, `several integers round to ${text}`);
+      if (digits === undefined)
+        throw cannotPreserve(path, `several integers round to ${text}`, AS_TEXT);
       return digits;
     }
     if (!('value' in node) || typeof value === 'string' || Number.isFinite(value)) return text;
@@ -203,12 +216,9 @@ function textsOfParts(node: JsonNode): string[] {
   return [node.text, ...Array.from(childrenOf(node), ([, child]) => textsOfParts(child)).flat()];
 }
 
-function cannotPreserve(path: JsonPath, reason: string): KvError {
-  return invalidValue(
-    path,
-    `was not changed, but cannot keep its stored value, because ${reason}`,
-    'Modify the objects that you received instead of copying them, or use a Kv without the schema.',
-  );
+function cannotPreserve(path: JsonPath, reason: string, advice: string): KvError {
+  const problem = `was not changed, but cannot keep its stored value, because ${reason}`;
+  return invalidValue(path, problem, advice);
 }
 
 function invalidValue(path: JsonPath, problem: string, advice: string): KvError {

@@ -12,7 +12,7 @@ export interface ItemMatches {
  * form. `read` has the old items as the callback received them, and `stored` as they are stored.
  *
  * An item comes from the same object, or else from an equal item. A changed copy comes from the item
- * that has one of its unique values or was in its place, provided that the two are similar.
+ * that has one of its unique values or was in its place, provided that {@link compareItems} agrees.
  */
 export function matchItems(
   read: readonly JsonNode[],
@@ -29,6 +29,21 @@ export function matchItems(
     return { origins: [], uncertain: [...read.keys()] };
   matcher.matchPlaces();
   return { origins: matcher.origins, uncertain: matcher.uncertain };
+}
+
+/**
+ * Decides whether `next` is a changed copy of `old`, or a new object, which must not inherit its
+ * hidden fields. An `id` settles that. Without one, the first field usually identifies an object, so
+ * a copy must keep that field and at least half of all.
+ */
+export function compareItems(old: JsonNode, next: JsonNode): 'same' | 'different' | 'uncertain' {
+  const fields = [...childrenOf(old)];
+  const changed = fields.filter(([name, { text }]) => childAt(next, name)?.text !== text);
+  if (old.fields?.has('id') && next.fields?.has('id')) {
+    if (changed.every(([name]) => name !== 'id')) return 'same';
+    return changed.length > 1 ? 'different' : 'uncertain';
+  }
+  return changed[0] !== fields[0] && changed.length <= fields.length / 2 ? 'same' : 'uncertain';
 }
 
 class ItemMatcher {
@@ -92,18 +107,20 @@ class ItemMatcher {
   mayBeChangedInPlace(): boolean {
     return (
       this.read.length === this.next.length &&
-      this.#unmatched().some(([, item]) => isContainer(item)) &&
+      this.#unmatched().some(([, item]) => isContainer(item) && !hasId(item)) &&
       this.origins.some((origin, at) => origin !== undefined && origin !== at)
     );
   }
 
   /** Pairs the remaining old and new items that follow the same item, if their numbers are equal. */
   matchPlaces(): void {
-    const oldGaps = findGaps(this.read, (at) => (this.#unused.has(at) ? undefined : at));
-    for (const [previous, gap] of findGaps(this.next, (at) => this.origins[at])) {
+    const { read, next } = this;
+    const oldGaps = findGaps(read, (at) => (this.#unused.has(at) ? undefined : at));
+    for (const [previous, gap] of findGaps(next, (at) => this.origins[at])) {
       const old = oldGaps.get(previous) ?? [];
       if (old.length === gap.length) gap.forEach((at, n) => this.#matchIfSimilar(at, old[n]));
-      else for (const origin of old) this.#candidates.add(origin);
+      else if (![...old.map((at) => read[at]), ...gap.map((at) => next[at])].every(hasId))
+        for (const origin of old) this.#candidates.add(origin);
     }
   }
 
@@ -111,15 +128,11 @@ class ItemMatcher {
     return [...this.next.entries()].filter(([at]) => this.origins[at] === undefined);
   }
 
-  /** A new item that replaces an old one must not inherit its hidden fields. */
   #matchIfSimilar(at: number, origin: number | undefined): void {
     if (origin === undefined || this.origins[at] !== undefined) return;
-    const fields = [...childrenOf(this.read[origin] as JsonNode)];
-    const changed = fields.filter(
-      ([name, { text }]) => childAt(this.next[at], name)?.text !== text,
-    );
-    if (changed.length <= Math.max(fields.length / 2, 1)) this.#match(at, origin);
-    else this.#candidates.add(origin);
+    const relation = compareItems(this.read[origin] as JsonNode, this.next[at] as JsonNode);
+    if (relation === 'same') this.#match(at, origin);
+    else if (relation === 'uncertain') this.#candidates.add(origin);
   }
 
   #match(at: number, origin: number | undefined): void {
@@ -143,6 +156,10 @@ function findGaps(
 
 function isContainer({ fields, items }: JsonNode): boolean {
   return (fields ?? items) !== undefined;
+}
+
+function hasId(item: JsonNode | undefined): boolean {
+  return item?.fields?.has('id') === true;
 }
 
 function fieldTexts(item: JsonNode): string[] {

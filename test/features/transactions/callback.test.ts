@@ -157,7 +157,7 @@ describe('misuse of a transaction', () => {
         [(tx) => tx.getMany(keys(30)).then(() => tx.add(kv.queue('q'), 1, { id: 'a' })), '33'],
         [() => escaped?.put('n', 1), 'after its callback had ended'],
         [() => escaped?.get('n'), 'after its callback had ended'],
-        [(tx) => void increment(tx).catch((error) => late.push(error)), 'Await every use of tx'],
+        [(tx) => void increment(tx).catch((error) => late.push(error)), 'had ended'],
         [(tx) => (tx as unknown as Kv<number>).scan(), 'Scan before the transaction'],
         [(tx) => tx.put('n', undefined as never), 'call tx.delete'],
         [(tx) => tx.put('n', 1, { ttlMs: 0 }), 'ttlMs'],

@@ -111,7 +111,7 @@ const toText = (record: Stored, indent: number) =>
 const fromText = (text: string): unknown =>
   JSON.parse(text.replaceAll(/("id": ?)(\d{16,})/g, '$1"$2"'));
 
-test('an update stores what the same changes would make of the stored record, or names a field', () => {
+test('an update stores what the same changes would make of the stored record', () => {
   const connection = { strict: true, limits: DEFAULT_LIMITS } as Connection;
   fc.assert(
     fc.property(storedRecords(2), fc.nat(1), features, edits, (stored, indent, chosen, changes) => {
@@ -120,16 +120,7 @@ test('an update stores what the same changes would make of the stored record, or
       const codec = withLossCheck(json(schemaWith(chosen)), true);
       const original = editor.read(codec, Buffer.from('k'), { value: Buffer.from(text) });
       const next = changes.reduce(apply, original.value as Stored);
-      let written: Uint8Array | undefined;
-      try {
-        written = asPut(editor.write(original, next, {}))?.value;
-      } catch (error) {
-        // Only a new item beside a missing one is ambiguous: it could be a changed copy.
-        expect(changes.map(({ change }) => change)).toContain(CHANGES.add);
-        expect(changes.map(({ change }) => change)).toContain(CHANGES.remove);
-        expect(String(error)).toMatch(/value\.items\[\d\]/);
-        return;
-      }
+      const written = asPut(editor.write(original, next, {}))?.value;
 
       const expected = changes.reduce(apply, fromText(text) as Stored);
       expect(fromText(written ? Buffer.from(written).toString() : text)).toEqual(expected);

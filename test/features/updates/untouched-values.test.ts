@@ -36,6 +36,7 @@ const cents = converted((price: number) => price / 100);
 const visitor = (fields: v.ObjectEntries = {}) => json(v.object({ visits: v.number(), ...fields }));
 const visit: Update = (value) => ({ ...value, visits: value.visits + 1 });
 const cart = json(v.object({ items: v.array(v.object({ sku: v.string(), price: cents })) }));
+const numbered = v.object({ id: v.number(), n: v.number() });
 const customCodec = (decode: Update, encode: Update = (value) => value): Codec<unknown> => ({
   name: 'custom',
   encode: (value) => jsonCodec.encode(encode(value)),
@@ -109,6 +110,19 @@ describe('an update keeps', () => {
       cart,
       ({ items: [a, , c] }) => ({ items: [{ ...c, note: 'x' }, a] }),
       '{"items":[{"sku":"c","price":300,"note":"x","n":3},{"sku":"a","price":100,"n":1}]}',
+    ],
+    [
+      'the hidden fields of an item with the same id, but gives none to objects with a new id',
+      '{"owner":{"id":1,"n":1,"h":1},"items":[{"id":1,"n":1,"h":1},{"id":2,"n":2,"h":2}]}',
+      json(v.object({ owner: numbered, items: v.array(numbered) })),
+      () => ({
+        owner: { id: 2, n: 2 },
+        items: [
+          { id: 2, n: 9 },
+          { id: 3, n: 3 },
+        ],
+      }),
+      '{"owner":{"id":2,"n":2},"items":[{"id":2,"n":9,"h":2},{"id":3,"n":3}]}',
     ],
     [
       'the stored form of an object that it moves',
@@ -264,11 +278,18 @@ describe('an update fails without writing, and names the field,', () => {
       'value[1] is stored but unknown',
     ],
     [
-      'if a new array item might be a changed copy of one with unknown fields',
+      'if a new array item might be a changed copy of one with converted fields',
       '{"items":[{"sku":"a","price":100,"gift":true}]}',
       cart,
-      () => ({ items: [{ sku: 'b', price: 200 }] }),
-      'value.items[0].gift is stored but unknown',
+      () => ({ items: [{ sku: 'b', price: 1 }] }),
+      'value.items[0].price was not changed',
+    ],
+    [
+      'if a new array item might be a changed copy of one with unknown fields',
+      '[{"n":1,"h":"a"}]',
+      hidingItems,
+      () => [{ n: 2 }],
+      'value[0].h is stored but unknown',
     ],
     [
       'if items with unknown fields cannot be told apart',

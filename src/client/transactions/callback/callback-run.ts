@@ -1,4 +1,4 @@
-import { invalidArgument, KvError } from '../../../core/errors.js';
+import { KvError } from '../../../core/errors.js';
 import {
   MAX_TRANSACTION_KEYS,
   type PartWrite,
@@ -61,7 +61,8 @@ export class CallbackRun<T> implements Effects {
     const { retry } = this;
     if (retry.conflicts > 0 || retry.signal?.aborted === true) return this.#end(retry.failure());
     const message = `the callback had not returned after ${retry.plan.timeoutMs} ms; nothing was written`;
-    const advice = 'Move slow work out of the transaction, or raise timeoutMs.';
+    const advice =
+      'Move slow work, and updates that do not use tx, out of the callback. Or raise timeoutMs.';
     this.#end(new KvError('TIMED_OUT', message, { advice }));
   }
 
@@ -120,9 +121,9 @@ export class CallbackRun<T> implements Effects {
   }
 
   #usedTooLate(): KvError {
-    const problem =
-      'was used after its callback had ended. Await every use of tx inside the callback';
-    const error = invalidArgument('tx', problem);
+    const error = new KvError('INVALID_ARGUMENT', 'tx: was used after its callback had ended', {
+      advice: 'Await every use of tx inside the callback, and do not keep tx for later.',
+    });
     this.#end(error);
     return error;
   }

@@ -13,6 +13,9 @@ import { CallbackContext } from './context.js';
 import { PendingCommit } from './pending-commit.js';
 import { SHARED_COMMITS, type QueuedTransaction } from './shared-commit.js';
 
+const CONFLICT_ADVICE =
+  'Make sure that the callback writes only through tx. If other clients compete for its keys, shorten the callback, use fewer connections, or raise timeoutMs.';
+
 /**
  * Implements `kv.transaction(callback)`. The callback first runs without waiting for other calls,
  * which shows the keys that it uses. The transaction then takes its turn in the queues of those keys.
@@ -51,8 +54,10 @@ async function takeTurn(retry: RetryContext, transaction: QueuedTransaction): Pr
   try {
     return (await enqueue(retry, names, SHARED_COMMITS, transaction)) === 'done';
   } catch (error) {
-    if (!(error instanceof KvError) || error.requestId === undefined) throw error;
-    return resolveUnknown(retry, error, error.requestId);
+    if (!(error instanceof KvError)) throw error;
+    if (error.requestId !== undefined) return resolveUnknown(retry, error, error.requestId);
+    if (error.code !== 'TIMED_OUT' || retry.conflicts === 0) throw error;
+    throw new KvError(error.code, error.message, { advice: CONFLICT_ADVICE, cause: error });
   }
 }
 
