@@ -66,15 +66,14 @@ export function entryOf<V>(
 }
 
 /**
- * Makes reading `value` throw `error`. The property is not enumerable, so the entry can still be
- * logged and copied.
+ * Makes reading `value` throw `error`. An existing property stays enumerable, so a spread or
+ * `JSON.stringify` of a scanned entry throws too, and an export cannot silently lack the value.
  */
 export function setUndecodable<T extends { readonly value?: unknown }>(
   entry: T,
   error: unknown,
 ): T {
   return Object.defineProperty(entry, 'value', {
-    enumerable: false,
     get() {
       throw error;
     },

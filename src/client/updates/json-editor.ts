@@ -1,8 +1,10 @@
 import { decodeText, isThenable, type Codec, type JsonFormat } from '../codec.js';
 import { findLoss, reportDroppedField, reportLoss } from '../lossy-json.js';
 import { decodeValue } from '../requests/entry.js';
-import { JsonMerge, OriginIndex, type JsonOrigin } from './json-merge.js';
+import { JsonMerge } from './json-merge.js';
+import { collectDigits, OriginIndex, type Digits, type JsonOrigin } from './json-origins.js';
 import { describeValue, isSameJson, parseJsonTree, type JsonNode } from './json-tree.js';
+import { attempt, mergeForSchema, type MergeContext } from './schema-merge.js';
 
 /** A decoded value as it was before the callback could change it, with its stored text. */
 export class JsonSnapshot implements JsonOrigin {
@@ -38,7 +40,7 @@ export class JsonSnapshot implements JsonOrigin {
 /** Encodes the JSON results of one run of a callback, without the losses of its reads. */
 export class JsonEditor {
   readonly #snapshots: JsonSnapshot[] = [];
-  readonly #indexes = new Map<JsonFormat, OriginIndex>();
+  readonly #indexes = new Map<JsonFormat, Omit<MergeContext, 'decode'>>();
 
   constructor(private readonly strict: boolean) {}
 
@@ -65,60 +67,28 @@ export class JsonEditor {
     const next = attempt(() => describeValue(value));
     if (next === undefined) return undefined;
     const isEqual = replaced?.read.text === next.text;
+    if (isEqual && replaced.read.value === value) return replaced.storedText;
+    const known = this.#indexFor(format);
     // An equal object from another key may differ in what the schema hides.
-    if (isEqual && (replaced.read.value === value || !this.#indexFor(format).objects.has(value)))
-      return replaced.storedText;
+    if (isEqual && !known.index.findSame(next)) return replaced.storedText;
     const decode = (text: string) => describeValue(decodeValue(codec, Buffer.from(text)));
-    const merge = chooseMerge(next, replaced, this.#indexFor(format), decode, this.#of(format));
-    if (merge.dropped) reportDroppedField(merge.dropped, this.strict);
-    for (const { path, node } of merge.encoded) reportLoss(node.value, path, this.strict);
-    return merge.text;
+    const { text, dropped, specialLeaves } = mergeForSchema(next, replaced, { ...known, decode });
+    if (dropped) reportDroppedField(dropped, this.strict);
+    for (const { path, node } of specialLeaves) reportLoss(node?.value, path, this.strict);
+    return text;
   }
 
   /** Omits the objects of other schemas, so that hidden fields do not leak into other records. */
-  #indexFor(format: JsonFormat): OriginIndex {
-    let index = this.#indexes.get(format);
-    if (index !== undefined) return index;
-    this.#indexes.set(format, (index = new OriginIndex()));
-    for (const snapshot of this.#of(format)) index.addObjects(snapshot);
-    for (const { stored } of this.#snapshots) index.addDigits(stored);
-    return index;
+  #indexFor(format: JsonFormat): Omit<MergeContext, 'decode'> {
+    let known = this.#indexes.get(format);
+    if (known !== undefined) return known;
+    const origins = this.#snapshots.filter((snapshot) => snapshot.format === format);
+    known = { origins, index: new OriginIndex(), digits: new Map() };
+    for (const origin of origins) known.index.add(origin);
+    for (const { stored } of this.#snapshots) collectDigits(stored, known.digits);
+    this.#indexes.set(format, known);
+    return known;
   }
-
-  #of(format: JsonFormat): JsonSnapshot[] {
-    return this.#snapshots.filter((snapshot) => snapshot.format === format);
-  }
-}
-
-/** Returns the merge that keeps most of the stored form, and still has the callback's changes. */
-function chooseMerge(
-  next: JsonNode,
-  origin: JsonOrigin | undefined,
-  index: OriginIndex,
-  decode: (text: string) => JsonNode,
-  snapshots: readonly JsonSnapshot[],
-): JsonMerge {
-  const readsAs = (text: string, expected: JsonNode): boolean =>
-    isSameJson(
-      attempt(() => decode(text)),
-      expected,
-    );
-  const merge = new JsonMerge(next, origin, index, 'all');
-  if (readsAs(merge.text, next)) return merge;
-
-  // If the schema would convert its own output again, as from cents, only the stored form is right.
-  if (!snapshots.every(({ read }) => readsAs(read.text, read))) {
-    merge.verify(decode(merge.text));
-    return merge;
-  }
-
-  // Otherwise a plain write shows what readers must get. A change may need more than its own field,
-  // for example if the schema upgrades records from an older layout.
-  const plain = new JsonMerge(next, origin, index, 'digits');
-  const expected = decode(plain.text);
-  if (readsAs(merge.text, expected)) return merge;
-  const upgraded = new JsonMerge(next, origin, index, 'unknown fields');
-  return readsAs(upgraded.text, expected) ? upgraded : plain;
 }
 
 /**
@@ -132,9 +102,9 @@ export function mergeEncoded(
 ): Uint8Array | undefined {
   const [stored, read, next] = [encodings.stored, encodings.read, encodings.next].map(parseIfJson);
   if (!stored || !read || !next) return undefined;
-  const index = new OriginIndex();
-  index.addDigits(stored);
-  const merge = new JsonMerge(next, { read, stored }, index, 'all');
+  const digits: Digits = new Map();
+  collectDigits(stored, digits);
+  const merge = new JsonMerge(next, { read, stored }, digits);
   const bytes = Buffer.from(merge.text);
   const result = attempt(() => parseIfJson(reencode(bytes)));
   if (!isSameJson(result, next)) return undefined;
@@ -145,13 +115,4 @@ export function mergeEncoded(
 function parseIfJson(bytes: Uint8Array): JsonNode | undefined {
   const text = decodeText(bytes) ?? '';
   return attempt((): unknown => JSON.parse(text)) === undefined ? undefined : parseJsonTree(text);
-}
-
-/** Returns undefined if `work` throws. */
-function attempt<T>(work: () => T): T | undefined {
-  try {
-    return work();
-  } catch {
-    return undefined;
-  }
 }

@@ -92,6 +92,11 @@ export function isSameJson(a: JsonNode | undefined, b: JsonNode | undefined): bo
   return [...childrenOf(a)].every(([step, child]) => isSameJson(child, childAt(b, step)));
 }
 
+/** Returns the text of an object, given the texts of its fields. */
+export function objectText(fields: ReadonlyMap<string, string>): string {
+  return `{${Array.from(fields, ([name, text]) => `${JSON.stringify(name)}:${text}`).join()}}`;
+}
+
 /** Returns the text that `JSON.stringify` would write after parsing this node. */
 export function normalizedText(node: JsonNode): string {
   return JSON.stringify(JSON.parse(node.text));

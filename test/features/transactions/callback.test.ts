@@ -108,6 +108,11 @@ describe('a transaction', () => {
       await expect(keeping).rejects.toThrow('Read the key with tx.get first');
       await kv.transaction(async (tx) => tx.put('n', (await tx.get('n'))! + 1, { keepTtl: true }));
       expect(await kv.getEntry('n')).toMatchObject({ value: 2, expiresAtMs });
+      await kv.transaction(async (tx) => {
+        tx.put('n', (await tx.get('n'))! + 1, { expiresAtMs: expiresAtMs! + 1 });
+        tx.put('n', 4, { keepTtl: true });
+      });
+      expect(await kv.getEntry('n')).toMatchObject({ value: 4, expiresAtMs: expiresAtMs! + 1 });
       await kv.transaction(increment);
       expect(await kv.getEntry('n')).not.toHaveProperty('expiresAtMs');
     }),

@@ -1,3 +1,4 @@
+import { randomUUID } from 'node:crypto';
 import * as v from 'valibot';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { json, jsonCodec, type Codec, type Kv } from '../../../src/index.js';
@@ -37,6 +38,15 @@ const visitor = (fields: v.ObjectEntries = {}) => json(v.object({ visits: v.numb
 const visit: Update = (value) => ({ ...value, visits: value.visits + 1 });
 const cart = json(v.object({ items: v.array(v.object({ sku: v.string(), price: cents })) }));
 const numbered = v.object({ id: v.number(), n: v.number() });
+const knownPlan = v.fallback(v.picklist(['free', 'pro']), 'free');
+const priced = v.array(v.object({ id: v.number(), price: cents }));
+const orders = json(v.object({ open: priced, done: priced }));
+const renaming = json(
+  v.pipe(
+    v.object({ user_name: v.string(), reset_token: v.optional(v.string()) }),
+    v.transform((user) => ({ userName: user.user_name, resetToken: user.reset_token })),
+  ),
+);
 const customCodec = (decode: Update, encode: Update = (value) => value): Codec<unknown> => ({
   name: 'custom',
   encode: (value) => jsonCodec.encode(encode(value)),
@@ -116,13 +126,13 @@ describe('an update keeps', () => {
       '{"owner":{"id":1,"n":1,"h":1},"items":[{"id":1,"n":1,"h":1},{"id":2,"n":2,"h":2}]}',
       json(v.object({ owner: numbered, items: v.array(numbered) })),
       () => ({
-        owner: { id: 2, n: 2 },
+        owner: { id: 5, n: 2 },
         items: [
           { id: 2, n: 9 },
           { id: 3, n: 3 },
         ],
       }),
-      '{"owner":{"id":2,"n":2},"items":[{"id":2,"n":9,"h":2},{"id":3,"n":3}]}',
+      '{"owner":{"id":5,"n":2},"items":[{"id":2,"n":9,"h":2},{"id":3,"n":3}]}',
     ],
     [
       'the stored form of an object that it moves',
@@ -150,6 +160,39 @@ describe('an update keeps', () => {
       ),
       (value) => ({ ...value, title: 'Grace' }),
       '{"layout":2,"title":"Grace","name":"Ada","plan":"pro"}',
+    ],
+    [
+      'converted fields beside a default that differs on every read',
+      '{"visits":0,"plan":"enterprise"}',
+      visitor({ plan: knownPlan, token: v.optional(v.string(), () => randomUUID()) }),
+      visit,
+      '{"visits":1,"plan":"enterprise"}',
+    ],
+    [
+      'the converted fields that an upgrade does not need to change',
+      '{"layout":1,"name":"Ada","plan":"enterprise"}',
+      json(
+        v.pipe(
+          converted((old) => (old.layout === 1 ? { ...old, layout: 2, title: old.name } : old)),
+          v.object({ layout: v.number(), title: v.string(), plan: knownPlan }),
+        ),
+      ),
+      (value) => ({ ...value, title: 'Grace' }),
+      '{"layout":2,"title":"Grace","plan":"enterprise","name":"Ada"}',
+    ],
+    [
+      'unknown fields, but not one that a renaming schema knows and the callback leaves out',
+      '{"user_name":"ada","reset_token":"t","plan":"pro"}',
+      renaming,
+      ({ userName }) => ({ user_name: userName }),
+      '{"user_name":"ada","plan":"pro"}',
+    ],
+    [
+      'the stored form of a copy with an id that it moves to another field',
+      '{"open":[{"id":1,"price":1999,"h":1}],"done":[]}',
+      orders,
+      ({ open }) => ({ open: [], done: [{ ...open[0], at: 5 }] }),
+      '{"open":[],"done":[{"id":1,"price":1999,"at":5,"h":1}]}',
     ],
     [
       'the right items of an array that the schema sorts',
@@ -254,7 +297,7 @@ describe('an update fails without writing, and names the field,', () => {
         }),
       ),
       ({ plan }) => ({ plan: { ...plan, seats: 2 } }),
-      'value.plan.price was not changed',
+      'value.plan.price cannot keep',
     ],
     [
       'if the schema would ignore the change',
@@ -262,6 +305,34 @@ describe('an update fails without writing, and names the field,', () => {
       json(converted(({ first, last }) => ({ name: `${first} ${last}` }))),
       () => ({ name: 'Grace Hopper' }),
       'value.name cannot be changed',
+    ],
+    [
+      'if the schema would ignore a removal',
+      '{"user_name":"ada","reset_token":"t"}',
+      renaming,
+      ({ userName }) => ({ userName }),
+      'value.resetToken cannot be changed',
+    ],
+    [
+      'if a new object has copied a converted field',
+      '{"open":[{"id":1,"price":1999}],"done":[]}',
+      orders,
+      ({ open }) => ({ open, done: [{ ...open[0], id: 2 }] }),
+      'value.done[0].price cannot keep',
+    ],
+    [
+      'if the schema sorts items with unknown fields',
+      '{"items":[{"id":2,"n":2,"h":2},{"id":1,"n":1,"h":1}]}',
+      json(
+        v.object({
+          items: v.pipe(
+            v.array(numbered),
+            v.sortItems((a, b) => a.id - b.id),
+          ),
+        }),
+      ),
+      ({ items }) => ({ items: items.slice(1) }),
+      'value.items[1].id cannot keep',
     ],
     [
       'if it adds to a Set that the schema made',
@@ -282,7 +353,7 @@ describe('an update fails without writing, and names the field,', () => {
       '{"items":[{"sku":"a","price":100,"gift":true}]}',
       cart,
       () => ({ items: [{ sku: 'b', price: 1 }] }),
-      'value.items[0].price was not changed',
+      'value.items[0].price cannot keep',
     ],
     [
       'if a new array item might be a changed copy of one with unknown fields',

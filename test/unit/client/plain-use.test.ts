@@ -163,8 +163,8 @@ describe('a scan', () => {
     const [a, bad, c] = await all(kv.withCodec(json<boolean>()).scan());
     expect([{ ...a }, { ...c }]).toMatchObject([{ value: true }, { value: false }]);
     expect(() => bad?.value).toThrow(/not JSON.*key "\d+\/b"/);
-    expect(Object.keys({ ...bad })).toEqual(['key', 'version', 'keyText']);
-    for (const logged of [inspect(bad), JSON.stringify(bad)]) expect(logged).toContain('keyText');
+    expect(() => JSON.stringify(bad)).toThrow('is not JSON');
+    expect(inspect(bad)).toContain('keyText');
   });
 
   test('lets a merging map replace or delete a value that does not decode', async () => {

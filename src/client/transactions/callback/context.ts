@@ -133,9 +133,9 @@ export class CallbackContext<V> implements TransactionContext<V> {
     if (!reads.has(name) && !writes.has(name))
       throw invalidArgument('keepTtl', 'needs the current expiry. Read the key with tx.get first');
     const held = writes.has(name) ? asPut(writes.get(name)) : reads.get(name);
-    return expires(held)
-      ? { keepTtl, ttlMs: held?.ttlMs, expiresAtMs: held?.expiresAtMs }
-      : lifetime;
+    if (!expires(held)) return lifetime;
+    // After an earlier write, the expiry to keep is no longer that of the value that was read.
+    return { keepTtl: !writes.has(name), ttlMs: held?.ttlMs, expiresAtMs: held?.expiresAtMs };
   }
 
   #setWrite(name: string, write: PartWrite | undefined): void {

@@ -40,12 +40,14 @@ export async function runTransaction<V, T>(
     }
     const isFresh = run.hasWrites && !isQueued(retry.connection, [...run.reads.keys()]);
     const transaction = { run, firstReads: isFresh ? firstReads : undefined, startRun };
-    while (!(await takeTurn(retry, transaction)));
-    return transaction.run.result();
+    for (;;) {
+      const isDone = await takeTurn(retry, transaction);
+      if (isDone) return transaction.run.result();
+    }
   });
 }
 
-/** Returns whether the latest run counts. If not, it has had no effect, and never will. */
+/** Returns whether the latest run was committed or validated. If not, it has had no effect, and never will. */
 async function takeTurn(retry: RetryContext, transaction: QueuedTransaction): Promise<boolean> {
   const { reads, writes, inserts } = transaction.run;
   const names = [...reads.keys(), ...writes.keys()];

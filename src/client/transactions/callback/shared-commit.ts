@@ -16,7 +16,7 @@ export interface QueuedTransaction<T = unknown> {
   startRun(source: PendingCommit): CallbackRun<T>;
 }
 
-/** `done` if the latest run counts. `requeue` if it must also wait for other keys. */
+/** `done` if the latest run was committed or validated. `requeue` if it must also wait for other keys. */
 export type TurnResult = 'done' | 'requeue';
 
 type TransactionCall = Call<QueuedTransaction, TurnResult>;

@@ -1,0 +1,133 @@
+import type { JsonPath } from '../lossy-json.js';
+import { childAt, childrenOf, normalizedText, type JsonNode } from './json-tree.js';
+
+/** A value or a part of it, as the callback received it and as it is stored. */
+export interface JsonOrigin {
+  readonly read: JsonNode;
+  /** Undefined if the codec produced this part, for example as a default. */
+  readonly stored: JsonNode | undefined;
+}
+
+/** The stored digits of large integers by their rounded text. Undefined if several round to it. */
+export type Digits = Map<string, string | undefined>;
+
+export function collectDigits(stored: JsonNode, digits: Digits): void {
+  if (!/\d{16}/.test(stored.text)) return;
+  for (const [, child] of childrenOf(stored)) collectDigits(child, digits);
+  if (!/^-?\d+$/.test(stored.text) || Number.isSafeInteger(Number(stored.text))) return;
+  const rounded = String(Number(stored.text));
+  const isUnique = !digits.has(rounded) || digits.get(rounded) === stored.text;
+  digits.set(rounded, isUnique ? stored.text : undefined);
+}
+
+/** Finds the stored form of an object that a callback has moved or copied to another place. */
+export class OriginIndex {
+  readonly #byObject = new Map<unknown, JsonOrigin>();
+  readonly #byId = new Map<string, JsonOrigin[]>();
+  /** The objects with a converted field, by that field's name and text. */
+  readonly #byConvertedField = new Map<string, JsonNode[]>();
+
+  add({ read, stored }: JsonOrigin): void {
+    if (stored === undefined || !(read.fields ?? read.items)) return;
+    const origin = { read, stored };
+    if (read.value) this.#byObject.set(read.value, origin);
+    if (read.text === stored.text || read.items?.length !== stored.items?.length) return;
+    const id = read.fields?.get('id')?.text;
+    if (id !== undefined) append(this.#byId, id, origin);
+    for (const [step, child] of childrenOf(read)) {
+      const storedChild = childAt(stored, step);
+      if (read.fields && storedChild && storedChild.text !== child.text)
+        append(this.#byConvertedField, fieldText(step, child), read);
+      this.add({ read: child, stored: storedChild });
+    }
+  }
+
+  /** Returns the origin of the very object that `node` describes. */
+  findSame(node: JsonNode): JsonOrigin | undefined {
+    return this.#byObject.get(node.value);
+  }
+
+  /** Returns the only object that has the same `id` as `node`, and looks like its original. */
+  findById(node: JsonNode): JsonOrigin | undefined {
+    const id = node.fields?.get('id')?.text;
+    const found = this.#byId.get(id ?? '')?.filter(({ read }) => looksCopied(read, node));
+    return found?.length === 1 ? found[0] : undefined;
+  }
+
+  /** Whether a field of a new object seems to be copied from a field that the codec has converted. */
+  isConverted(node: JsonNode, name: string, field: JsonNode): boolean {
+    const owners = this.#byConvertedField.get(fieldText(name, field));
+    return owners?.some((owner) => looksCopied(owner, node)) ?? false;
+  }
+}
+
+/** Whether `copy` has all fields of `original`, and at least half of them with the same value. */
+function looksCopied(original: JsonNode, copy: JsonNode): boolean {
+  const fields = [...childrenOf(original)];
+  const equal = fields.filter(([name, { text }]) => childAt(copy, name)?.text === text);
+  return equal.length >= fields.length / 2 && fields.every(([name]) => childAt(copy, name));
+}
+
+function append<T>(lists: Map<string, T[]>, key: string, item: T): void {
+  if (lists.get(key)?.push(item) === undefined) lists.set(key, [item]);
+}
+
+/** Identifies a value together with its field name. The index of an array item does not count. */
+function fieldText(step: string | number | undefined, { text }: JsonNode): string {
+  return typeof step === 'string' ? `${JSON.stringify(step)}:${text}` : text;
+}
+
+/** Returns the names and values of all leaves, for {@link findConverted}. */
+export function fieldTextsIn(node: JsonNode, step?: string | number): string[] {
+  const inner = Array.from(childrenOf(node), ([name, child]) => fieldTextsIn(child, name));
+  return [fieldText(step, node), ...inner.flat()];
+}
+
+/** Finds a stored field or array item that the codec hides from the callback. */
+export function findHidden(origin: JsonOrigin, path: JsonPath): JsonPath | undefined {
+  for (const [step, read, stored] of differingChildren(origin)) {
+    const found = read ? findHidden({ read, stored }, [...path, step]) : [...path, step];
+    if (found) return found;
+  }
+  return undefined;
+}
+
+/** Finds a part that the codec has converted or rounded to one of `fieldTexts`. */
+export function findConverted(
+  origin: JsonOrigin,
+  fieldTexts: ReadonlySet<string>,
+  path: JsonPath,
+): JsonPath | undefined {
+  const { read, stored } = origin;
+  if (stored === undefined || stored.text === read.text) return undefined;
+  if (!haveSameShape(origin)) {
+    const isConverted = normalizedText(stored) !== read.text || /^-?\d+\.\d{15}/.test(stored.text);
+    return isConverted && fieldTexts.has(fieldText(path.at(-1), read)) ? path : undefined;
+  }
+  for (const [step, child, storedChild] of differingChildren(origin)) {
+    const childOrigin = child && { read: child, stored: storedChild };
+    const found = childOrigin && findConverted(childOrigin, fieldTexts, [...path, step]);
+    if (found) return found;
+  }
+  return undefined;
+}
+
+function haveSameShape({ read, stored }: JsonOrigin): boolean {
+  return Boolean((read.fields && stored?.fields) ?? (read.items && stored?.items));
+}
+
+/** Pairs the stored children with those that were read. Skips items that the schema only reordered. */
+function* differingChildren(
+  origin: JsonOrigin,
+): Iterable<[step: string | number, read: JsonNode | undefined, stored: JsonNode]> {
+  const { read, stored } = origin;
+  if (stored === undefined || !haveSameShape(origin)) return;
+  const readItems = new Set(read.items?.map(({ text }) => text));
+  const isAligned = read.items?.length === stored.items?.length;
+  for (const [step, child] of childrenOf(stored)) {
+    const readChild = isAligned ? childAt(read, step) : undefined;
+    const text = stored.items && normalizedText(child);
+    if (text === undefined || text === readChild?.text || !readItems.has(text))
+      yield [step, readChild, child];
+  }
+}
