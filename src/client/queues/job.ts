@@ -78,7 +78,8 @@ export class Attempt<T> {
     const { key, value, version } = this.found;
     const attempts = value.attempts + (value.attempts > retries ? 0 : 1);
     const hasWon = await this.#retrying(async () => {
-      const next = { data: value.data, attempts, claim: this.holder, dueAtMs: this.#in(leaseMs) };
+      // The fields have the order in which `jobCodec` decodes them, so a renewal needs no JSON merge.
+      const next = { data: value.data, dueAtMs: this.#in(leaseMs), attempts, claim: this.holder };
       const result = await jobs.cas(key, { expect: { version } }, next);
       return result.swapped || this.#holds(result.found?.value);
     });
@@ -221,7 +222,7 @@ export class Attempt<T> {
 
   async #release(attempts: number, delayMs: number): Promise<void> {
     await this.#retrying(() =>
-      this.#change(({ data }) => ({ data, attempts, dueAtMs: this.#in(delayMs) })),
+      this.#change(({ data }) => ({ data, dueAtMs: this.#in(delayMs), attempts })),
     );
   }
 
