@@ -100,8 +100,8 @@ export interface WorkOptions {
 export interface QueueWorker extends AsyncDisposable {
   /**
    * Stops claiming jobs and waits for running jobs to finish. Call it before closing the
-   * connection, which would interrupt them. When awaited inside a handler, it waits only for handlers that are not also
-   * awaiting it.
+   * connection, which would interrupt them. When awaited inside a handler, it waits only for handlers
+   * that are not also awaiting it.
    */
   stop(options?: StopOptions): Promise<void>;
 }

@@ -53,7 +53,7 @@ export function mergeForSchema(
   if (isIdempotent) {
     const plain = encodePlain();
     const expected = decode(plain.text);
-    if (agrees(result, expected, next, parseJsonTree(merge.text))) return merge;
+    if (matchesExceptDefaults(result, expected, next, parseJsonTree(merge.text))) return merge;
     return rewrite({ next, origin, merge, plain, expected, mayUpgrade: true }, decode);
   }
 
@@ -94,7 +94,7 @@ interface Rewrite {
 }
 
 /**
- * Starts from the plain write, and takes over every top-level field of the merge that does not change
+ * Starts from the plain write, and copies in every top-level field of the merge that does not change
  * what the schema reads. This upgrades a record from an older layout, and keeps its other fields.
  */
 function rewrite(given: Rewrite, decode: MergeContext['decode']): MergeResult {
@@ -116,14 +116,14 @@ function rewrite(given: Rewrite, decode: MergeContext['decode']): MergeResult {
   let texts = new Map(
     Array.from(childrenOf(parseJsonTree(plain.text)), ([name, { text }]) => [String(name), text]),
   );
-  // Bisects, because most fields can be taken over and each try decodes the whole value.
-  const takeOver = (fields: readonly [string, string][]): void => {
+  // Bisects, because most fields can be copied and each try decodes the whole value.
+  const copyFields = (fields: readonly [string, string][]): void => {
     const candidate = new Map([...texts, ...fields]);
     const result = attempt(() => decode(objectText(candidate)));
     if (isSameJson(result, expected)) return void (texts = candidate);
     if (fields.length > 1) {
-      takeOver(fields.slice(0, fields.length >> 1));
-      return takeOver(fields.slice(fields.length >> 1));
+      copyFields(fields.slice(0, fields.length >> 1));
+      return copyFields(fields.slice(fields.length >> 1));
     }
     const [name] = fields[0] as [string, string];
     const read = childAt(origin?.read, name);
@@ -132,7 +132,7 @@ function rewrite(given: Rewrite, decode: MergeContext['decode']): MergeResult {
     // If a field changes what is read, the schema knows it, and the callback has left it out.
     else if (result === undefined) dropped ??= [name];
   };
-  takeOver(Array.from(merged, ([name, { text }]) => [name, text]));
+  copyFields(Array.from(merged, ([name, { text }]) => [name, text]));
   return { text: objectText(texts), specialLeaves: plain.specialLeaves, dropped };
 }
 
@@ -148,8 +148,12 @@ function nodeAt(value: JsonNode, path: JsonPath): JsonNode | undefined {
  * Compares what was read from `written` with what is expected. It skips the untouched fields of `next`
  * that are not stored, because a default such as a random ID differs on every read.
  */
-function agrees(...nodes: [result: Maybe, expected: Maybe, next: Maybe, written: Maybe]): boolean {
-  const [result, expected, next, written] = nodes;
+function matchesExceptDefaults(
+  result?: JsonNode,
+  expected?: JsonNode,
+  next?: JsonNode,
+  written?: JsonNode,
+): boolean {
   if (result?.text === expected?.text) return true;
   const hasSameShape = result?.fields ? expected?.fields : result?.items && expected?.items;
   if (!result || !expected || !hasSameShape) return false;
@@ -157,11 +161,14 @@ function agrees(...nodes: [result: Maybe, expected: Maybe, next: Maybe, written:
   return [...steps].every(
     (step) =>
       (written?.fields && !childAt(written, step) && childAt(next, step)) ||
-      agrees(...(nodes.map((node) => childAt(node, step)) as typeof nodes)),
+      matchesExceptDefaults(
+        childAt(result, step),
+        childAt(expected, step),
+        childAt(next, step),
+        childAt(written, step),
+      ),
   );
 }
-
-type Maybe = JsonNode | undefined;
 
 /** Returns undefined if `work` throws. */
 export function attempt<T>(work: () => T): T | undefined {

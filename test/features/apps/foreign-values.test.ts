@@ -147,7 +147,15 @@ describe('a value that JSON would lose', () => {
     class Point {
       x = 1;
     }
-    const plain = [null, {}, [], Object.create(null), new Date(), new Point()];
+    const plain = [
+      null,
+      {},
+      [],
+      Object.create(null),
+      new Date(),
+      new Point(),
+      Buffer.of(1).toJSON(),
+    ];
     const put = strict.withCodec(jsonCodec).put('k', { plain, absent: undefined, method() {} });
     await expect(put).resolves.toHaveProperty('version');
   });

@@ -1,6 +1,13 @@
-import { describe, expect, expectTypeOf, test } from 'vitest';
+import { describe, expect, expectTypeOf, test, vi } from 'vitest';
+import { transactorOf } from '../../../src/client/transactions/inserts.js';
 import { Commits } from '../../../src/coordinator/transactions/commits.js';
-import { json, KvError, type Kv, type TransactionContext } from '../../../src/index.js';
+import {
+  json,
+  KvError,
+  type Kv,
+  type TransactionContext,
+  type TransactionWrites,
+} from '../../../src/index.js';
 import { onStage, type Stage } from '../../sim/stage.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { around, beforeDecision, losingAnswer, refusals, withoutHedging } from './interference.js';
@@ -20,6 +27,11 @@ async function increment(tx: Tx, key = 'n'): Promise<number> {
 }
 
 const keys = (count: number) => upTo(count).map(String);
+
+/** Writes 32 values with 1 MiB in total, plus `extra`. */
+function fill(tx: TransactionWrites<string>, extra: string): void {
+  for (const key of keys(32)) tx.put(key, 'x'.repeat(32_768) + (key === '0' ? extra : ''));
+}
 
 function countCommits(): { count: number } {
   const commits = { count: 0 };
@@ -52,6 +64,21 @@ describe('a transaction', () => {
       expect(await kv.getMany(['n', 'old'])).toEqual([1, undefined]);
       expect(await titles.getEntry('1')).toHaveProperty('expiresAtMs');
       expect([(await mail.stats()).waiting, await log.length()]).toEqual([1, 1]);
+    }),
+  );
+
+  test(
+    'commits 32 keys with 1 MiB of values, but not one byte more',
+    scene(async (_, stage) => {
+      const texts = await stage.connect();
+      const run = (extra: string) =>
+        texts.transaction(async (tx) => {
+          await tx.getMany(keys(32));
+          fill(tx, extra);
+        });
+      await expect(run('x')).rejects.toMatchObject({ ...INVALID, field: 'values' });
+      await run('');
+      expect(await texts.count('')).toBe(32);
     }),
   );
 
@@ -207,6 +234,21 @@ describe('after the response to a commit is lost, a transaction', () => {
       gate.open();
       await stage.sleep(200);
       expect(await kv.get('n', { consistency: 'LINEARIZABLE' })).toBeUndefined();
+    }),
+  );
+
+  test(
+    'does not take the word of a cluster that has replaced the one it was sent to',
+    scene(async (kv, stage) => {
+      withoutHedging();
+      const [gate, commits] = [beforeDecision(), countCommits()];
+      const committing = kv.transaction(increment).catch((error) => error);
+      await stage.until(() => gate.isReached);
+      const { map, window } = transactorOf(kv).parts.connection;
+      vi.spyOn(map, 'identity', 'get').mockReturnValue('another');
+      for (const operation of window.all()) operation.clusterReplaced();
+      expect(await committing).toMatchObject({ code: 'WRONG_CLUSTER', outcome: 'unknown' });
+      expect(commits.count).toBe(1);
     }),
   );
 

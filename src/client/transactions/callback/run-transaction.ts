@@ -47,17 +47,21 @@ export async function runTransaction<V, T>(
   });
 }
 
-/** Returns whether the latest run was committed or validated. If not, it has had no effect, and never will. */
+/**
+ * Waits for the transaction's turn, and tries to commit or validate its latest run. Returns false if
+ * the run has had no effect and the transaction must try again.
+ */
 async function takeTurn(retry: RetryContext, transaction: QueuedTransaction): Promise<boolean> {
   const { reads, writes, inserts } = transaction.run;
   const names = [...reads.keys(), ...writes.keys()];
   for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
   if (names.length === 0) names.push(retry.connection.randomId());
+  const cluster = retry.connection.map.identity;
   try {
     return (await enqueue(retry, names, SHARED_COMMITS, transaction)) === 'done';
   } catch (error) {
     if (!(error instanceof KvError)) throw error;
-    if (error.requestId !== undefined) return resolveUnknown(retry, error, error.requestId);
+    if (error.outcome === 'unknown') return resolveUnknown(retry, error, cluster);
     if (error.code !== 'TIMED_OUT' || retry.conflicts === 0) throw error;
     throw new KvError(error.code, error.message, { advice: CONFLICT_ADVICE, cause: error });
   }
@@ -70,10 +74,13 @@ async function takeTurn(retry: RetryContext, transaction: QueuedTransaction): Pr
 async function resolveUnknown(
   retry: RetryContext,
   error: KvError,
-  requestId: string,
+  cluster: string,
 ): Promise<boolean> {
-  const outcome = await askOutcome(retry, requestId).catch(() => undefined);
-  if (outcome === undefined || outcome.result === 'forgotten') throw error;
+  if (error.code === 'WRONG_CLUSTER' || error.requestId === undefined) throw error;
+  const outcome = await askOutcome(retry, error.requestId).catch(() => undefined);
+  // A cluster that has replaced the one with the commit would report that it never took effect.
+  const isReplaced = cluster !== '' && cluster !== retry.connection.map.identity;
+  if (outcome === undefined || outcome.result === 'forgotten' || isReplaced) throw error;
   if (outcome.result === 'applied') return true;
   await retry.backOff();
   if (!retry.isOver()) return false;
