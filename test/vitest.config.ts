@@ -15,6 +15,7 @@ const VIRTUAL = ['**/*.virtual'];
 const SWEEPS = [
   'sim/{copies,defects,expired-values,pauses}.virtual',
   'features/overload/{fitting-work,rates}.virtual',
+  'features/guards/model.virtual',
 ];
 /** Slow because they wait for real processes, sockets or disks. */
 const SLOW = ['**/*.slow'];

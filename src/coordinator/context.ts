@@ -8,6 +8,7 @@ import type { Random } from '../io/ports/random.js';
 import type { Timers } from '../io/ports/timers.js';
 import type { ChangeBuffer } from '../replica/commit/change-buffer.js';
 import type { NodeFeatures } from '../replica/membership/node-features.js';
+import type { LockAges } from '../replica/paxos/lock-ages.js';
 import type { InFlight, InFlightBounds } from './in-flight.js';
 import type { IncarnationChanges } from './incarnations.js';
 import type { HedgePolicy } from './hedge-policy.js';
@@ -42,6 +43,10 @@ export interface CoordinatorOptions extends PeerStateOptions {
   readonly incarnations?: IncarnationChanges;
   /** What is finalized. Until transactions are, an earlier release could write over an intent. */
   readonly features?: Pick<NodeFeatures, 'own' | 'isNew'>;
+  /** The features of a member's release. Default: they are not known. */
+  readonly knownBy?: NodeFeatures['knownBy'];
+  /** The ages of the locks on the node's own replica. */
+  readonly lockAges?: Pick<LockAges, 'peek'>;
   /** The tombstone GC horizon that this node has committed for a partition. Default: none. */
   readonly horizonOf?: (partition: number) => Uint8Array;
   /** The change buffer of the node's own replica. Without it, watches are refused. */

@@ -16,6 +16,7 @@ import {
   type ReplicaFailure,
   type ScanAnswer,
 } from '../io/messages/peer.js';
+import { TrailingAccepts } from './trailing-accepts.js';
 
 type CallAnswer = ApplyAnswer | PrepareAnswer | ReadAnswer | ScanAnswer;
 
@@ -59,6 +60,7 @@ export class PeerState {
   /** Writes and prepares, which wait for a sync. */
   readonly writes = new AnswerTimes();
   readonly scans = new AnswerTimes();
+  readonly trailingAccepts = new TrailingAccepts();
   /** What gossip believes of the node; 'alive' once it answers. */
   believed: MemberStatus = 'alive';
   /** Whether a call has failed after a long silence. Until it answers, calls to it fail at once. */

@@ -27,6 +27,7 @@ import { NO_ROOM } from './in-flight.js';
 import type { PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
 import type { Operation } from './request.js';
+import type { TrailingAccept } from './trailing-accepts.js';
 import { targetOf, type Target } from './validation.js';
 
 /** One read. {@link ReadTally} decides the next step, and this class carries it out. */
@@ -205,9 +206,15 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
 
   #ask(slot: number, part: 'record' | 'header', nowMs: number): void {
     this.answers[slot] = 'pending';
-    const peer = this.peers[slot];
-    peer?.sent(peer.reads, nowMs, this.key.length);
-    peer?.peer.read(this, slot, part);
+    const peer = this.peers[slot] as PeerState;
+    peer.sent(peer.reads, nowMs, this.key.length);
+    const accept = peer.trailingAccepts.find(this.keyHash);
+    if (accept === undefined) peer.peer.read(this, slot, part);
+    else this.#askAfter(accept, slot, part);
+  }
+
+  #askAfter(accept: TrailingAccept, slot: number, part: 'record' | 'header'): void {
+    (accept.waiters ??= []).push(() => this.peers[slot]?.peer.read(this, slot, part));
   }
 
   #continueAsRound(): void {

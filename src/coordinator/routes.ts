@@ -49,6 +49,16 @@ export class Route {
       : neededReplicas(level, counted);
   }
 
+  /** Whether both routes have the same replicas, in any order, and the same quorum and version. */
+  isEquivalentTo({ peers, placementVersion, quorum }: Route): boolean {
+    return (
+      placementVersion === this.placementVersion &&
+      quorum === this.quorum &&
+      peers.length === this.peers.length &&
+      peers.every((peer) => this.peers.includes(peer))
+    );
+  }
+
   inZone(zone: string): Slots {
     let slots = NO_SLOTS;
     for (let slot = 0; slot < this.peers.length; slot++) {

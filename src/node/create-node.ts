@@ -276,6 +276,8 @@ export class Node {
       },
       incarnations: replica.memory,
       features: replica.features,
+      knownBy: (id) => replica.features.knownBy(id),
+      lockAges: replica.lockAges,
       horizonOf: (partition) => replica.horizons.of(partition).committed,
       limits: this.#limits,
       stamp: () => replica.stamp(),

@@ -49,6 +49,7 @@ import { ChangeBuffer } from './commit/change-buffer.js';
 import { ListStore } from './membership/list-store.js';
 import { PlacementGate } from './membership/placement-gate.js';
 import { Snapshots } from './snapshots/snapshots.js';
+import type { LockAges } from './paxos/lock-ages.js';
 import type { OpenRecords } from './paxos/open-records.js';
 import { openOrReplaceFolder } from './store/damaged-folder.js';
 import { allPartitions } from '../core/cluster/partition-set.js';
@@ -90,6 +91,7 @@ export class LocalReplica extends ForwardingPeer {
   readonly index: KeyIndex;
   /** Intents and decisions that their transactions have yet to replace. */
   readonly open: OpenRecords;
+  readonly lockAges: LockAges;
   /** The most memory that the node is to take. */
   readonly memoryBytes: number;
   /** Writes and prepares of coordinators, without copies: work that a client waits for. */
@@ -143,6 +145,7 @@ export class LocalReplica extends ForwardingPeer {
     this.#known = new KnownRecords(folder.store, options, memory, trees, corrupt, this.changes);
     this.index = this.#known.index;
     this.open = this.#known.open;
+    this.lockAges = this.#known.lockAges;
     this.memoryBytes = memory.totalBytes;
     this.promises = new PromisedBallots(folder.promises, (...ballot) =>
       this.#validator.checkBallot(...ballot),

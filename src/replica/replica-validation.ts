@@ -43,8 +43,10 @@ export class ReplicaValidator {
     const refusal = this.checkCall(call, use);
     if (refusal !== undefined) return refusal;
     if (!isIntact(call.keyHash, call.record)) return DAMAGED;
-    // The version of a round's record is its ballot, which a majority has already checked.
-    return this.#checkVersion(call.record, VERSION_AT, call.source === 'write');
+    // The version of a round's record is its ballot, which is checked when it is promised.
+    const { source, guard } = call;
+    const isPromise = guard !== undefined && guard.decisionKey === undefined;
+    return this.#checkVersion(call.record, VERSION_AT, source === 'write' || isPromise);
   }
 
   /**

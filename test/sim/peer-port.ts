@@ -33,6 +33,7 @@ export type PeerMessage =
       readonly record: Uint8Array;
       readonly source: ApplySource;
       readonly horizon: Uint8Array;
+      readonly guard: ApplyCall['guard'];
       readonly placementVersion: number;
       readonly traceparent: Uint8Array;
     }
@@ -153,7 +154,8 @@ export function createSimPeer(
       const record = Uint8Array.from(call.record);
       const bytes = CALL_BYTES + key.length + record.length;
       const traceparent = Uint8Array.from(call.traceparent);
-      const facts = { key, record, source, horizon, placementVersion, traceparent };
+      const guard = copyOf(call.guard);
+      const facts = { key, record, source, horizon, guard, placementVersion, traceparent };
       ask({ kind: 'apply', ...facts }, bytes, call.deadlineMs, (answer) =>
         call.onApplied(slot, answer as ApplyAnswer),
       );
@@ -315,6 +317,7 @@ class ArrivedApply implements ApplyCall {
   readonly record: Uint8Array;
   readonly source: ApplySource;
   readonly horizon: Uint8Array;
+  readonly guard: ApplyCall['guard'];
   readonly placementVersion: number;
   readonly traceparent: Uint8Array;
 
@@ -329,6 +332,7 @@ class ArrivedApply implements ApplyCall {
     this.record = message.record;
     this.source = message.source;
     this.horizon = message.horizon;
+    this.guard = message.guard;
     this.placementVersion = message.placementVersion;
     this.traceparent = message.traceparent;
   }

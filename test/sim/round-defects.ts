@@ -121,6 +121,19 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
       })),
   },
   {
+    name: 'a wrapper drops the guard of an accept',
+    laws: ['linearizable'],
+    workloads: ['linear'],
+    ...LOSSY,
+    peer: (peer) =>
+      wrapPeer(peer, {
+        apply: (call, slot) => {
+          const onApplied = (_: number, answer: ApplyAnswer): void => call.onApplied(slot, answer);
+          peer.apply({ ...termsOf(call), guard: undefined, onApplied }, slot);
+        },
+      }),
+  },
+  {
     name: 'a replica promises every ballot and keeps to none',
     shownBy: 19,
     laws: ['linearizable'],

@@ -1,6 +1,7 @@
 import { formatFeaturesOf, missingFrom, type Finalized } from '../../src/core/cluster/features.js';
 import { createPlacement } from '../../src/core/cluster/placement.js';
 import { KvError } from '../../src/core/errors.js';
+import { GUARDED_ACCEPTS } from '../../src/core/paxos/guard.js';
 import { KNOWS } from '../../src/io/messages/link.js';
 import { NEEDS_KEY, unseal } from '../../src/replica/store/meta.js';
 import type { KnownDefect } from './defects.js';
@@ -11,7 +12,7 @@ import { wrapPeer } from './wrap.js';
 
 /** A release that cannot add to counters, and cannot open finalized folders. */
 const EARLIER = missingFrom(
-  ['add', 'add-with-ttl', 'watch-groups', ...formatFeaturesOf(KNOWS)],
+  ['add', 'add-with-ttl', 'watch-groups', GUARDED_ACCEPTS, ...formatFeaturesOf(KNOWS)],
   KNOWS,
 );
 const STEP_MS = 900;

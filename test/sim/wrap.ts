@@ -23,9 +23,19 @@ export function retold(
 
 /** All of a call but who hears of its answer. */
 export function termsOf(call: ApplyCall): Omit<ApplyCall, 'onApplied'> {
-  const { key, keyHash, record, source, horizon } = call;
+  const { key, keyHash, record, source, horizon, guard } = call;
   const { deadlineMs, placementVersion, traceparent } = call;
-  return { key, keyHash, record, source, horizon, deadlineMs, placementVersion, traceparent };
+  return {
+    key,
+    keyHash,
+    record,
+    source,
+    horizon,
+    guard,
+    deadlineMs,
+    placementVersion,
+    traceparent,
+  };
 }
 
 export function wrapPeer(peer: Peer, instead: Partial<Peer>): Peer {

@@ -1,6 +1,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
 import { invariant } from '../../core/invariant.js';
+import type { AcceptGuard } from '../../core/paxos/guard.js';
 import { AcceptTally, PrepareTally } from '../../core/paxos/round-tally.js';
 import {
   compareRecords,
@@ -17,20 +18,25 @@ import {
   type Version,
 } from '../../core/records/version.js';
 import type { ApplyAnswer, ApplyCall, PrepareAnswer, PrepareCall } from '../../io/messages/peer.js';
-import { CORRUPT, mayHaveStored, type SlotAnswer } from '../answers.js';
+import { CORRUPT, isStored, mayHaveStored, type SlotAnswer } from '../answers.js';
 import type { Context } from '../context.js';
 import { discardEarlierIncarnations } from '../incarnations.js';
 import { keepHints } from '../keep-hints.js';
 import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
+import type { TrailingAccept } from '../trailing-accepts.js';
 import type { Target } from '../validation.js';
+import { checksGuards, chooseNearReplicas, GuardedAccept } from './guarded-accepts.js';
+import type { AlmostChosen } from './linear-task.js';
 
 /** How a round reports to its request: at most one result for each phase. */
 export interface RoundEvents {
   /** A promise has brought a record of this size. The request may leave the round for lack of room. */
   onRecord(bytes: number): void;
-  /** A majority has promised the ballot. */
+  /** A majority has promised the ballot, or all near replicas of a guarded round have. */
   onPromised(): void;
+  /** One replica less than a majority has the record on disk. */
+  onAlmostChosen(): void;
   /** A majority has the record on disk. Called again for each further replica. */
   onChosen(): void;
   /** No majority can be reached. `by` is the highest version that preempted the round, if any. */
@@ -41,6 +47,9 @@ export interface RoundEvents {
  * One ballot on the replicas of one key. The object is the call that all replicas get;
  * core/paxos/round-tally.ts counts the answers. Answers that come after the request has left the
  * round still count for the health of peers, and for hints.
+ *
+ * A *guarded* round lacks one vote when it proposes, and lets the receivers cast it
+ * (core/paxos/guard.ts). It withholds the record from its near replicas until a guard has held.
  */
 export class Round implements PrepareCall, ApplyCall {
   readonly source = 'accept';
@@ -66,6 +75,15 @@ export class Round implements PrepareCall, ApplyCall {
   #overdue: Slots = NO_SLOTS;
   /** When the last call was sent, by the clock of {@link Context.hedging}. */
   #waitsSinceMs = 0;
+  /** The near replicas. There are none unless the round is guarded. */
+  #near: Slots = NO_SLOTS;
+  /** The slots that have not answered their guarded accept. */
+  #guarded: Slots = NO_SLOTS;
+  /** The slots that get an ordinary accept once a guard has held. They count as pending. */
+  #withheld: Slots = NO_SLOTS;
+  /** By slot: the accepts that were withheld, and have been sent at `#releasedMs`. */
+  #trailing: TrailingAccept[] | undefined;
+  #releasedMs = 0;
   #wasChosen = false;
   #preparedMs = 0;
   #proposedMs = 0;
@@ -102,11 +120,21 @@ export class Round implements PrepareCall, ApplyCall {
     return this.#overdue !== NO_SLOTS;
   }
 
-  /** Asks the nearest majority, and one more replica for each that does not promise. */
-  prepare(): void {
-    this.#preparedMs = this.context.clock.monotonicMs();
-    this.context.hedging.budget.deposit();
-    for (let i = 0; i < this.prepared.needed; i++) this.#askAnother();
+  get isGuarded(): boolean {
+    return this.#near !== NO_SLOTS;
+  }
+
+  /**
+   * Asks the nearest majority, and one more replica for each that does not promise. If `mayGuard` is
+   * set and a guard saves time, it asks only the near replicas.
+   */
+  prepare(mayGuard: boolean): void {
+    const { context } = this;
+    this.#preparedMs = context.clock.monotonicMs();
+    context.hedging.budget.deposit();
+    if (mayGuard) this.#near = chooseNearReplicas(context, this.#route, this.#preparedMs);
+    const count = this.prepared.needed - Number(this.isGuarded);
+    for (let i = 0; i < count; i++) this.#askAnother();
     // If too few replicas can be asked, no answer will come to trigger this.
     this.#checkPrepared();
   }
@@ -120,10 +148,12 @@ export class Round implements PrepareCall, ApplyCall {
     const sinceMs = this.#waitsSinceMs;
     const { peers } = this.#route;
     for (let slot = 0; slot < peers.length; slot++) {
-      if (this.answers[slot] !== 'pending' || hasSlot(this.#overdue, slot)) continue;
+      if (this.answers[slot] !== 'pending' || hasSlot(this.#overdue | this.#withheld, slot))
+        continue;
       const peer = peers[slot] as PeerState;
       if (!hedging.isOverdue(peer, peer.writes, sinceMs, nowMs)) continue;
       this.#overdue |= slotBit(slot);
+      if (isPreparing && this.isGuarded) this.#prepareMajority();
       if (!isPreparing || !this.#askAnother()) continue;
       counters.hedges++;
       break;
@@ -131,8 +161,8 @@ export class Round implements PrepareCall, ApplyCall {
     this.#giveUpIfStalled();
   }
 
-  /** Sends the record to all replicas. */
-  propose(record: Uint8Array): void {
+  /** Sends the record to all replicas. If it depends on a `decision`, that guards the accepts. */
+  propose(record: Uint8Array, decision?: AlmostChosen): void {
     // Replicas have promised exactly this ballot. A record with another version could hide what a
     // later round has chosen.
     invariant(
@@ -152,19 +182,26 @@ export class Round implements PrepareCall, ApplyCall {
       this.answers[slot] = obstacle ?? 'pending';
       if (obstacle === undefined) this.accepted.sent(slot);
     }
-    const isOutOfReach = this.accepted.verdict === 'missed';
-    for (let slot = 0; slot < peers.length; slot++) {
-      if (this.answers[slot] !== 'pending') continue;
-      if (isOutOfReach) {
-        this.answers[slot] = 'not-asked';
-        this.accepted.refused(slot);
-        continue;
-      }
-      const peer = peers[slot] as PeerState;
-      peer.sent(peer.writes, nowMs, this.#recordBytes);
-      peer.peer.apply(this, slot);
+    if (this.accepted.verdict === 'missed') this.#giveUp(this.#route.all);
+    else if (decision !== undefined) this.#guardByDecision(decision);
+    else if (this.isGuarded) this.#guardByPromises();
+    else {
+      for (let slot = 0; slot < peers.length; slot++)
+        if (this.answers[slot] === 'pending') this.#send(this, slot, nowMs);
     }
-    if (isOutOfReach) this.#checkAccepted();
+    this.#checkAccepted();
+  }
+
+  /** Describes this round's decision, if its near replicas are the ones that have accepted it. */
+  describeAlmostChosen(): AlmostChosen | undefined {
+    const { context, key, answers } = this;
+    const route = this.#route;
+    const slots = chooseNearReplicas(context, route, context.clock.monotonicMs());
+    const matches = answers.every((answer, slot) => isStored(answer) === hasSlot(slots, slot));
+    if (slots === NO_SLOTS || !matches) return undefined;
+    const near = route.peers.filter((_, slot) => hasSlot(slots, slot));
+    const incarnationsVersion = this.#incarnationsVersion;
+    return { key, header: headerOf(this.record), route, near, incarnationsVersion };
   }
 
   /** Stops reporting events, because the request has its answer or gives up. */
@@ -197,7 +234,10 @@ export class Round implements PrepareCall, ApplyCall {
   onApplied(slot: number, answer: ApplyAnswer): void {
     invariant(this.answers[slot] === 'pending', 'a replica answered an accept twice, or unasked');
     const peer = this.#route.peers[slot] as PeerState;
-    peer.answered(peer.writes, answer, this.#recordBytes, this.#proposedMs);
+    const trailing = this.#trailing?.[slot];
+    const sentMs = trailing === undefined ? this.#proposedMs : this.#releasedMs;
+    peer.answered(peer.writes, answer, this.#recordBytes, sentMs);
+    if (trailing !== undefined) peer.trailingAccepts.remove(trailing);
     this.answers[slot] = answer;
     const tally = this.accepted;
     switch (answer.kind) {
@@ -220,6 +260,7 @@ export class Round implements PrepareCall, ApplyCall {
         tally.refused(slot);
         break;
     }
+    if (hasSlot(this.#guarded, slot)) this.#onGuardAnswered(slot, answer);
     this.#discardEarlierIncarnations();
     this.#checkAccepted();
     if (tally.complete && this.#wasChosen) {
@@ -231,8 +272,98 @@ export class Round implements PrepareCall, ApplyCall {
     return this.key.length + this.record.length;
   }
 
+  #send(call: ApplyCall, slot: number, nowMs: number): void {
+    const peer = this.#route.peers[slot] as PeerState;
+    peer.sent(peer.writes, nowMs, this.#recordBytes);
+    peer.peer.apply(call, slot);
+  }
+
+  /** Counts those of these slots as refused that are pending. They must not have been sent anything. */
+  #giveUp(slots: Slots): void {
+    for (let slot = 0; slot < this.answers.length; slot++) {
+      if (!hasSlot(slots, slot) || this.answers[slot] !== 'pending') continue;
+      this.answers[slot] = 'not-asked';
+      this.accepted.refused(slot);
+    }
+  }
+
+  #guardByPromises(): void {
+    const { record, horizon } = this.prepared;
+    // Only this node's replica has read the lock, so after a restart only it knows the lock's age.
+    this.lockAgeMs = this.context.lockAges?.peek(this.key, this.record) ?? 0;
+    this.#sendGuarded(undefined, record === undefined ? NO_BYTES : headerOf(record), horizon);
+  }
+
+  #guardByDecision({ key, header, near, incarnationsVersion }: AlmostChosen): void {
+    const { incarnations, clock } = this.context;
+    const { peers } = this.#route;
+    // The votes of the near replicas count under the same conditions as in their own round.
+    if (incarnations.version !== incarnationsVersion || clock.monotonicMs() >= this.deadlineMs)
+      return this.#giveUp(this.#route.all);
+    for (const peer of near) {
+      invariant(peers.includes(peer), 'a decision would guard a key that has other replicas');
+      this.#near |= slotBit(peers.indexOf(peer));
+    }
+    this.#sendGuarded(key, header, NO_HORIZON);
+  }
+
+  /** Sends guarded accepts to the replicas that are not near, and withholds the others. */
+  #sendGuarded(decisionKey: Uint8Array | undefined, base: Uint8Array, horizon: Uint8Array): void {
+    const { peers } = this.#route;
+    for (let slot = 0; slot < peers.length; slot++) {
+      if (this.answers[slot] !== 'pending') continue;
+      const peer = peers[slot] as PeerState;
+      if (hasSlot(this.#near, slot) || !checksGuards(this.context, peer)) {
+        this.#withheld |= slotBit(slot);
+        continue;
+      }
+      const seenCommit = peer.peer.seenCommit as number;
+      const guard: AcceptGuard = { decisionKey, base, horizon, seenCommit };
+      this.#guarded |= slotBit(slot);
+      this.#send(new GuardedAccept(this, guard), slot, this.#proposedMs);
+    }
+    if (this.#guarded === NO_SLOTS) this.#giveUp(this.#withheld);
+  }
+
+  /** Sends the withheld accepts if the guard has held, and gives them up if none can hold any more. */
+  #onGuardAnswered(slot: number, answer: ApplyAnswer): void {
+    this.#guarded &= ~slotBit(slot);
+    if (isStored(answer)) this.#releaseWithheld();
+    else if (this.#guarded === NO_SLOTS) this.#giveUp(this.#withheld);
+  }
+
+  #releaseWithheld(): void {
+    const withheld = this.#withheld;
+    if (withheld === NO_SLOTS) return;
+    this.#withheld = NO_SLOTS;
+    const { peers } = this.#route;
+    const nowMs = this.context.clock.monotonicMs();
+    this.#releasedMs = nowMs;
+    this.#trailing = [];
+    for (let slot = 0; slot < peers.length; slot++) {
+      if (!hasSlot(withheld, slot)) continue;
+      this.#trailing[slot] = (peers[slot] as PeerState).trailingAccepts.add(this.keyHash);
+      this.#send(this, slot, nowMs);
+    }
+  }
+
+  /** Turns a guarded round into an ordinary one, because a near replica may not promise. */
+  #prepareMajority(): void {
+    this.#near = NO_SLOTS;
+    this.#askAnother();
+  }
+
   #checkPrepared(): void {
     if (this.#phase !== 'prepare') return;
+    if (this.isGuarded) {
+      const { needed, answered, pending } = this.prepared;
+      if (answered + pending < needed - 1) this.#prepareMajority();
+      else {
+        if (pending > 0) return;
+        this.#phase = 'left';
+        return this.events.onPromised();
+      }
+    }
     while (this.prepared.verdict === 'missed' && this.#askAnother());
     if (this.prepared.verdict === 'pending') return this.#giveUpIfStalled();
     const isPromised = this.prepared.verdict === 'promised';
@@ -245,8 +376,10 @@ export class Round implements PrepareCall, ApplyCall {
     const { verdict, preemptedBy } = this.accepted;
     if (verdict === 'met') this.#wasChosen = true;
     if (this.#phase !== 'accept') return;
-    if (verdict === 'pending') this.#giveUpIfStalled();
-    else if (verdict === 'met') this.events.onChosen();
+    if (verdict === 'pending') {
+      if (this.accepted.answered === this.accepted.needed - 1) this.events.onAlmostChosen();
+      this.#giveUpIfStalled();
+    } else if (verdict === 'met') this.events.onChosen();
     else {
       this.#phase = 'left';
       invariant(
@@ -266,7 +399,9 @@ export class Round implements PrepareCall, ApplyCall {
     if (preemptedBy === undefined) return;
     const nowMs = this.context.clock.monotonicMs();
     const isExpected = (peer: PeerState, slot: number): boolean =>
-      this.answers[slot] === 'pending' && !hasSlot(this.#overdue, slot) && !peer.isAvoided(nowMs);
+      this.answers[slot] === 'pending' &&
+      !hasSlot(this.#overdue | this.#withheld, slot) &&
+      !peer.isAvoided(nowMs);
     if (this.#route.peers.some(isExpected)) return;
     this.#phase = 'left';
     this.events.onQuorumMissed(preemptedBy);

@@ -41,6 +41,8 @@ import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
 import type { Context, Scope } from '../context.js';
 import { FORGOTTEN } from '../paxos/linear-answers.js';
 import { versionAbove } from '../paxos/ballots.js';
+import type { AlmostChosen } from '../paxos/linear-task.js';
+import { routeOf } from '../routes.js';
 import type { Decisions } from './decisions.js';
 import type { KeyCalls } from './key-calls.js';
 import { SharedDelay } from './shared-delay.js';
@@ -48,6 +50,8 @@ import { asKvError, type StepwiseRequest } from './stepwise-request.js';
 
 /** The most bytes of records that an answer returns, so that it fits in a frame. */
 const MAX_READ_BYTES = 3 * MAX_TRANSACTION_BYTES;
+
+type Applied = Extract<Decision, { kind: 'applied' }>;
 
 /** One coordinator's attempt at a transaction. A retry has its own intents, but the same decision. */
 interface Attempt extends Pick<Intent, 'decisionKey' | 'startedWallMs'> {
@@ -156,7 +160,12 @@ export class Commits {
     // only once: from here on the outcome is unknown, so the client marks no retry as fresh.
     const firstBallot = request.operation.fresh ? readTransactionId(key) : undefined;
     request.outcome = 'unknown';
-    const options = { proposed, firstBallot, earlierHorizon };
+    let early: Promise<boolean> | undefined;
+    const resolveEarly = (decision: AlmostChosen): void => {
+      early ??= this.#resolveEarly(decision, proposed, placed, request);
+    };
+    const onAlmostChosen = firstBallot && resolveEarly;
+    const options = { proposed, firstBallot, earlierHorizon, onAlmostChosen };
     const decision = await this.decisions.decide(key, options, request);
 
     if (deriveOutcome(attempt.id, decision).kind === 'aborted') {
@@ -169,7 +178,35 @@ export class Commits {
     const reads = parts.map((part, at) =>
       isRead(part) ? withoutIntent(part.key, placed[at] as Uint8Array) : undefined,
     );
-    return attachRecords(await this.finish(key, decision, request, placed), attempt, reads);
+    // If the early resolution has failed, it has used up the ballot that needs no prepare.
+    const answer = (await early)
+      ? this.#complete(key, decision as Applied)
+      : await this.finish(key, decision, request, early ? undefined : placed);
+    return attachRecords(answer, attempt, reads);
+  }
+
+  /**
+   * Starts step 3 while step 2 is in flight, if all keys have the replicas of the decision. Each
+   * replica then stores the values only if it has accepted the decision (core/paxos/guard.ts).
+   * Resolves to whether all keys have their values.
+   */
+  #resolveEarly(
+    decision: AlmostChosen,
+    { keys, version }: Applied,
+    placed: readonly Uint8Array[],
+    scope: Scope,
+  ): Promise<boolean> | undefined {
+    const table = this.context.routes();
+    if (!keys.every((key) => routeOf(table, hash32(key)).isEquivalentTo(decision.route)))
+      return undefined;
+    const outcome = { kind: 'committed', version } as const;
+    return this.resolveIntents(keys, attemptOf(version), outcome, scope, placed, decision).then(
+      () => true,
+      (error: unknown) => {
+        asKvError(error);
+        return false;
+      },
+    );
   }
 
   /**
@@ -217,6 +254,12 @@ export class Commits {
     const { keys, version } = decision;
     const outcome = { kind: 'committed', version } as const;
     await this.resolveIntents(keys, attemptOf(version), outcome, scope, placed);
+    return this.#complete(key, decision);
+  }
+
+  /** Schedules step 4 once all keys have their values, and returns the answer for the client. */
+  #complete(key: Uint8Array, decision: Applied): NodeAnswer {
+    const { version } = decision;
     if (!isDeleted(decision))
       this.#deletes.add(() => void this.deleteDecision(key, version).catch(asKvError));
     return { ...SUCCEEDED, result: ANSWERED.applied, version: encodeVersion(version) };
@@ -234,6 +277,7 @@ export class Commits {
     outcome: AttemptOutcome,
     scope: Scope,
     placed?: readonly Uint8Array[],
+    almostChosen?: AlmostChosen,
   ): Promise<void> {
     invariant(!placed || outcome.kind === 'committed', 'an aborted attempt would skip a prepare');
     const step = { kind: 'resolve' } as const;
@@ -241,9 +285,10 @@ export class Commits {
     const above = outcome.kind === 'committed' ? outcome.version : ZERO_VERSION;
     const firstBallot = placed && above;
     await Promise.all(
-      keys.map((key, at) =>
-        this.calls.round(key, { step, resolved, above, firstBallot, base: placed?.[at] }, scope),
-      ),
+      keys.map((key, at) => {
+        const options = { step, resolved, above, firstBallot, base: placed?.[at], almostChosen };
+        return this.calls.round(key, options, scope);
+      }),
     );
   }
 

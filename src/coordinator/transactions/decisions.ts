@@ -10,11 +10,12 @@ import {
 import { MAX_REREADS, POLL_BACKOFF } from '../../core/load/tuning.js';
 import { sleep } from '../../io/ports/timers.js';
 import type { Context, Scope } from '../context.js';
+import type { StepOptions } from '../paxos/linear-task.js';
 import type { KeyCalls } from './key-calls.js';
 
-interface DecideOptions extends Omit<Decide, 'kind'> {
+interface DecideOptions
+  extends Omit<Decide, 'kind'>, Pick<StepOptions, 'firstBallot' | 'onAlmostChosen'> {
   readonly above?: Version | undefined;
-  readonly firstBallot?: Version | undefined;
 }
 
 /** Reads and writes decisions, each under its `key`. All methods reject with a KvError. */
@@ -35,13 +36,13 @@ export class Decisions {
   /** Proposes a decision and returns the chosen one, which differs if another came first. */
   async decide(
     key: Uint8Array,
-    { above, firstBallot, ...decide }: DecideOptions,
+    { above, firstBallot, onAlmostChosen, ...decide }: DecideOptions,
     scope: Scope,
   ): Promise<Decision> {
     const id = readTransactionId(key);
     const step = { kind: 'decide', ...decide } as const;
     // No ballot that decides may be below the id, which the first attempt uses without a prepare.
-    const options = { step, above: higherVersion(id, above ?? id), firstBallot };
+    const options = { step, above: higherVersion(id, above ?? id), firstBallot, onAlmostChosen };
     return decodeDecision(key, await this.calls.round(key, options, scope)) as Decision;
   }
 

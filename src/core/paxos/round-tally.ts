@@ -78,6 +78,11 @@ export class PrepareTally {
     return countSlots(this.#promised);
   }
 
+  /** How many replicas have been asked and have not answered. */
+  get pending(): number {
+    return countSlots(this.#awaited);
+  }
+
   /** The highest horizon that these replicas have committed. It is the version of absence. */
   get horizon(): Uint8Array {
     let highest: Uint8Array = NO_HORIZON;

@@ -1,5 +1,6 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
+import { GUARDED_ACCEPTS } from '../../core/paxos/guard.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
 import type { AnsweredCode } from '../../core/paxos/dedup-table.js';
@@ -70,6 +71,7 @@ export const KNOWS: readonly string[] = [
   'transactions',
   'watch-groups',
   'nine-replicas',
+  GUARDED_ACCEPTS,
 ];
 
 /** What a node tells a client that connects: enough to find all nodes and each key's replicas. */

@@ -1,5 +1,6 @@
 import type { ErrorCode, KvError } from '../../core/errors.js';
 import type { Rumour } from '../../core/cluster/membership.js';
+import type { AcceptGuard } from '../../core/paxos/guard.js';
 import type { Version } from '../../core/records/version.js';
 import type { RpcKind, RpcReply, RpcRequest } from './peer-rpcs.js';
 import { NO_BYTES } from '../../core/bytes.js';
@@ -21,6 +22,8 @@ export interface Peer {
   readonly isTransferring?: boolean | undefined;
   /** The round trip of the last ping, which waits for no disk. */
   readonly roundTripMs?: number | undefined;
+  /** The last commit counter that the peer has sent on the current connection. */
+  readonly seenCommit?: number | undefined;
   apply(call: ApplyCall, slot: number): void;
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void;
   /** Asks for a promise of the ballot. */
@@ -45,6 +48,10 @@ export abstract class ForwardingPeer implements Peer {
 
   get roundTripMs(): number | undefined {
     return this.inner.roundTripMs;
+  }
+
+  get seenCommit(): number | undefined {
+    return this.inner.seenCommit;
   }
 
   get isTransferring(): boolean | undefined {
@@ -116,6 +123,8 @@ export interface ApplyCall extends KeyCall {
   readonly source: ApplySource;
   /** For a copy: the committed horizon of the replica that it comes from, 16 bytes, or empty. */
   readonly horizon: Uint8Array;
+  /** Makes an accept conditional. Code that passes a call on must never drop it. */
+  readonly guard?: AcceptGuard | undefined;
   onApplied(slot: number, answer: ApplyAnswer): void;
 }
 

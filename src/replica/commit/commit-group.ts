@@ -1,19 +1,16 @@
-import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
+import type { ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { Space } from '../../io/ports/store.js';
-import { answerTo, applyRecord } from './apply.js';
+import { answerTo, applyRecord, type CheckGuard } from './apply.js';
 import type { HeldKey } from './held-key.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
 import type { CommittingKeys, KnownRecords } from './known-records.js';
 import { isKeyOf, recordKey } from '../store/layout.js';
+import type { GuardParts } from '../paxos/guards.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 
 /** What the calls of a group commit are checked against. */
-export interface CommitParts {
+export interface CommitParts extends GuardParts {
   readonly known: KnownRecords;
-  readonly horizons: HorizonTable;
-  readonly promises: PromisedBallots;
-  /** Why a call that has waited in the queue is refused now. */
-  readonly recheck: (call: ApplyCall | PrepareCall) => ReplicaFailure | undefined;
 }
 
 /** The writes of one group commit, and their keys. */
@@ -61,19 +58,25 @@ export class CommitGroup implements CommittingKeys {
     return held !== undefined;
   }
 
-  /** The key of the prepare, if the group has a write for it. */
-  find({ key, keyHash }: PrepareCall): HeldKey | undefined {
+  /** Returns the key if the group has a write for it. */
+  find(key: Uint8Array, keyHash: number): HeldKey | undefined {
     return find(this.#chains[this.#chainOf(keyHash)], keyHash, key);
   }
 
   /** Applies the calls in their order. Returns the keys whose record must be written. */
-  decide(horizons: HorizonTable, promises: PromisedBallots, space?: Space): HeldKey[] {
+  decide(
+    horizons: HorizonTable,
+    promises: PromisedBallots,
+    space?: Space,
+    checkGuard?: CheckGuard,
+  ): HeldKey[] {
     const winners: HeldKey[] = [];
     for (let i = 0; i < this.#calls.length; i++) {
       const held = this.#held[i] as HeldKey;
       if (held.failure !== undefined) continue;
       const first = held.winner === undefined;
-      const decided = applyRecord(held, this.#calls[i] as ApplyCall, horizons, promises, space);
+      const call = this.#calls[i] as ApplyCall;
+      const decided = applyRecord(held, call, horizons, promises, space, checkGuard);
       if (decided === 'taken') {
         if (first) winners.push(held);
       } else if (decided !== 'kept') {

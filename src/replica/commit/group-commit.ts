@@ -5,8 +5,9 @@ import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/p
 import type { Store, StoreBatch } from '../../io/ports/store.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { nextTurn, sleep } from '../../io/ports/timers.js';
+import { Guards, type FindRecord } from '../paxos/guards.js';
 import { PrepareGroup } from '../paxos/prepare-group.js';
-import { writeApplied } from './apply.js';
+import { writeApplied, type CheckGuard } from './apply.js';
 import type { HeldKey } from './held-key.js';
 import { ApplyQueue, type PendingGroup, type QueueBounds } from './apply-queue.js';
 import { CommitGroup, type CommitParts } from './commit-group.js';
@@ -46,6 +47,7 @@ export class GroupCommit {
   kept = 0;
   /** How often a stored record failed its checksum when it was looked up. */
   corrupt = 0;
+  readonly guards: Guards;
 
   readonly #store: ReopeningStore;
   readonly #known: KnownRecords;
@@ -67,6 +69,7 @@ export class GroupCommit {
     this.#known = options.known;
     this.#queue = new ApplyQueue(options.bounds);
     this.commitCounter = options.commitCounter;
+    this.guards = new Guards(options, options.commitCounter);
     this.#known.walk();
   }
 
@@ -238,7 +241,7 @@ export class GroupCommit {
     const lookedUp = group === undefined ? [] : await this.#gather(writes, group);
     await prepares?.lookUp(this.#store, this.#known);
     meter?.lookedUp();
-    const winners = writes.decide(horizons, promises, this.#store.space);
+    const winners = writes.decide(horizons, promises, this.#store.space, this.#guardsOf(writes));
     this.#known.snapshots?.beforeBatch(writes);
     prepares?.decide(clock.monotonicMs(), writes, this.options);
     if (winners.length > 0 || changes.length > 0 || promises.entries.hasDue) {
@@ -262,6 +265,13 @@ export class GroupCommit {
     prepares?.answer();
     for (const change of changes) change.resolve();
     this.#known.remember(lookedUp, winners);
+  }
+
+  /** A guard may depend on a decision that is in the same batch. Both then reach the disk together. */
+  #guardsOf(writes: CommitGroup): CheckGuard {
+    const findRecord: FindRecord = (key, keyHash) =>
+      writes.find(key, keyHash)?.winner ?? this.#known.header(key, keyHash);
+    return (call, guard, holds) => this.guards.check(call, guard, holds, findRecord);
   }
 
   /** Adds the calls that are still valid, and looks up their keys. Returns those it had to read. */

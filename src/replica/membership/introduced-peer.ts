@@ -140,6 +140,10 @@ export class IntroducedPeer extends ForwardingPeer {
     return this.inner.connected ? this.#refusal : undefined;
   }
 
+  override get seenCommit(): number | undefined {
+    return this.#counter;
+  }
+
   get unavailable(): ReplicaFailure | undefined {
     return this.inner.connected && !this.connected ? this.#unusable() : undefined;
   }

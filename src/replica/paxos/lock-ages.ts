@@ -60,12 +60,17 @@ export class LockAges {
     if (changed === undefined) return undefined;
     const name = latin1Of(key);
     const held = this.#locks.get(name);
-    const nowMs = this.clock.monotonicMs();
-    if (held !== undefined && compareVersions(held.changed, changed) === 0) {
-      return Math.min(Math.floor(nowMs - held.sinceMs), MAX_AGE_MS) || undefined;
-    }
-    this.#remember(name, { changed, sinceMs: nowMs });
+    if (held !== undefined && compareVersions(held.changed, changed) === 0)
+      return this.#ageOf(held) || undefined;
+    this.#remember(name, { changed, sinceMs: this.clock.monotonicMs() });
     return undefined;
+  }
+
+  /** The age that {@link stored} would return for a proposed record, or 0. */
+  peek(key: Uint8Array, record: Uint8Array): number {
+    const held = this.#locks.size === 0 ? undefined : this.#locks.get(latin1Of(key));
+    const changed = held && changeOfLock(record);
+    return held && changed && compareVersions(held.changed, changed) === 0 ? this.#ageOf(held) : 0;
   }
 
   /** `record` was read while no batch was being written. The next round may store it again. */
@@ -81,6 +86,10 @@ export class LockAges {
   forget(): void {
     this.#locks.clear();
     this.#othersSinceMs = this.clock.monotonicMs();
+  }
+
+  #ageOf({ sinceMs }: HeldLock): number {
+    return Math.min(Math.floor(this.clock.monotonicMs() - sinceMs), MAX_AGE_MS);
   }
 
   #remember(name: string, lock: HeldLock): void {

@@ -108,7 +108,7 @@ export class PrepareGroup {
     applies: CommitGroup,
     { horizons, promises }: CommitParts,
   ): PrepareAnswer {
-    const applied = applies.find(call);
+    const applied = applies.find(call.key, call.keyHash);
     if (applied?.failure !== undefined) return applied.failure;
     const holds = applied?.winner ?? found;
     if (holds instanceof StoreError) return refused('STORE_FAILED', describeStoreError(holds));

@@ -7,9 +7,11 @@ import {
 } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import type { RpcReply, RpcRequest } from '../../io/messages/peer-rpcs.js';
+import type { ReplicaFailure } from '../../io/messages/peer.js';
 import type { Store } from '../../io/ports/store.js';
 import type { RpcServer } from '../membership/rpc-dispatcher.js';
 import type { GroupCommit } from '../commit/group-commit.js';
+import { failureOf } from '../failure.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp } from '../store/lookup.js';
 import type { PromisedBallots } from './promised-ballots.js';
@@ -30,7 +32,22 @@ export class PromiseTransfer {
     readonly open: OpenRecords,
   ) {
     this.#promises = replica.promises;
-    replica.answer('promises', async (request) => this.#list(request));
+    replica.answer(
+      'promises',
+      async (request) => (await this.#expireGuards(request.partitions)) ?? this.#list(request),
+    );
+  }
+
+  /**
+   * The replica that asks may have lost a vote on which a delayed guard relies (core/paxos/guard.ts).
+   * This runs between two batches. Afterwards, every guarded accept that has been sent so far is
+   * either on disk, where that replica will find it, or will be refused.
+   */
+  #expireGuards(partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
+    const { commit } = this;
+    return failureOf(
+      commit.alone(async () => commit.guards.expire(partitions, commit.commitCounter)),
+    );
   }
 
   #list({ partitions, after }: RpcRequest<'promises'>): RpcReply<'promises'> {

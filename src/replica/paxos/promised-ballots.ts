@@ -326,7 +326,8 @@ function reservedUntilMs(holds: Uint8Array | undefined): number {
   return isLeased(holds) ? leasedUntilMs(holds) : readWallMs(holds, VERSION_AT);
 }
 
-function preempted(promised: Uint8Array): ReplicaFailure {
+/** The refusal of a write or ballot. The next ballot must be above `promised`. */
+export function preempted(promised: Uint8Array): ReplicaFailure {
   return {
     kind: 'refused',
     code: 'REFUSED',

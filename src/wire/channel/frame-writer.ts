@@ -32,7 +32,7 @@ export interface OutgoingMessage extends Omit<v1.Call.$Properties, 'body' | keyo
 type Envelope = 'id' | 'kind' | 'timeoutMs' | 'traceparent' | '$unknowns';
 type Payload = 'key' | 'record' | 'version' | 'body' | 'expect';
 type ClientOption = 'consistency' | 'zone' | 'receipt' | 'fresh' | 'rare';
-type ReplicaOption = 'placementVersion' | 'fence' | 'above';
+type ReplicaOption = 'placementVersion' | 'fence' | 'above' | 'seenCommit';
 
 /** An answer to be written into a frame. Its data must not change until then. */
 export interface OutgoingAnswer extends Omit<v1.Answer.$Properties, 'body'> {
@@ -116,6 +116,7 @@ export class FrameWriter {
       bytesSize(call.fence) +
       bytesSize(call.expect) +
       bytesSize(call.above) +
+      (call.seenCommit ? 1 + numberSize(call.seenCommit) : 0) +
       rest.length;
     const out = this.#roomFor(PREFIX_BYTES + size - largeBytesOf(call.record));
     let at = this.#length;
@@ -137,7 +138,13 @@ export class FrameWriter {
     at = putBytes(out, at, 114, call.expect);
     at = putBytes(out, at, 122, call.above);
     out.set(rest, at);
-    this.#length = at + rest.length;
+    at += rest.length;
+    if (call.seenCommit) {
+      // The tag of field 25 has two bytes.
+      out[at++] = 200;
+      at = putNumber(out, at, 1, call.seenCommit);
+    }
+    this.#length = at;
   }
 
   cancelled(ids: number[]): void {

@@ -86,7 +86,7 @@ export class OutgoingApply extends ReplicaOutgoing {
     peer: AnsweringPeer,
     readonly call: Exhaustive<
       ApplyCall,
-      CommonField | 'record' | 'source' | 'horizon' | 'onApplied'
+      CommonField | 'record' | 'source' | 'horizon' | 'guard' | 'onApplied'
     >,
     readonly slot: number,
   ) {
@@ -94,7 +94,22 @@ export class OutgoingApply extends ReplicaOutgoing {
   }
 
   message(id: number, timeoutMs: number): v1.Call.$Properties {
-    const { key, record, source, horizon, placementVersion, traceparent } = this.call;
+    const { key, record, source, horizon, guard, placementVersion, traceparent } = this.call;
+    if (guard !== undefined) {
+      return {
+        id,
+        kind: v1.CallKind.CALL_GUARDED_ACCEPT,
+        timeoutMs,
+        key,
+        record,
+        fence: guard.horizon,
+        placementVersion,
+        traceparent,
+        expect: guard.base,
+        body: guard.decisionKey ?? null,
+        seenCommit: guard.seenCommit,
+      };
+    }
     const kind = APPLY_KINDS[source];
     return { id, kind, timeoutMs, key, record, fence: horizon, placementVersion, traceparent };
   }

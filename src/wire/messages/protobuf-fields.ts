@@ -23,12 +23,11 @@ export function elementSize(bytes: { readonly length: number }): number {
   return 1 + varintSize(bytes.length) + bytes.length;
 }
 
-/** For numbers of up to 32 bits. */
 function varintSize(value: number): number {
   if (value < 0x80) return 1;
   if (value < 0x4000) return 2;
   if (value < 0x20_0000) return 3;
-  return value < 0x1000_0000 ? 4 : 5;
+  return value < 0x1000_0000 ? 4 : 4 + varintSize(Math.floor(value / 0x1000_0000));
 }
 
 export function putNumber(

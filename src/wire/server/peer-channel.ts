@@ -6,7 +6,9 @@ import {
   MAX_TIMEOUT_MS,
   type Limits,
 } from '../../core/limits.js';
+import type { AcceptGuard } from '../../core/paxos/guard.js';
 import { HORIZON_BYTES } from '../../core/records/horizon.js';
+import { HEADER_BYTES } from '../../core/records/record.js';
 import { encodeVersion, VERSION_BYTES } from '../../core/records/version.js';
 import type { Welcome } from '../../io/messages/link.js';
 import {
@@ -107,6 +109,8 @@ export class PeerChannelHost extends Replier implements ChannelHost {
         return this.#copy(call, channel);
       case v1.CallKind.CALL_ACCEPT:
         return this.#replica.apply(new IncomingApply(this, call, channel, 'accept'), 0);
+      case v1.CallKind.CALL_GUARDED_ACCEPT:
+        return this.#guardedAccept(call, channel);
       case v1.CallKind.CALL_PREPARE:
         return this.#prepare(call, channel);
       case v1.CallKind.CALL_READ:
@@ -158,24 +162,29 @@ export class PeerChannelHost extends Replier implements ChannelHost {
   }
 
   #copy(call: v1.Call, channel: ServerChannel): void {
-    const { length } = call.fence;
-    if (length === 0 || length === HORIZON_BYTES)
-      return this.#replica.apply(new IncomingApply(this, call, channel, 'copy'), 0);
-    const why = `${length} bytes, it must be ${HORIZON_BYTES}, or 0 for none`;
-    this.refuse(channel, call, invalidArgument('fence', why));
+    const invalid = checkOptionalBytes('fence', call.fence, HORIZON_BYTES);
+    if (invalid !== undefined) return this.refuse(channel, call, invalid);
+    this.#replica.apply(new IncomingApply(this, call, channel, 'copy'), 0);
+  }
+
+  #guardedAccept(call: v1.Call, channel: ServerChannel): void {
+    const { expect: base, fence: horizon, body, seenCommit } = call;
+    const invalid =
+      checkOptionalBytes('expect', base, HEADER_BYTES) ??
+      checkOptionalBytes('fence', horizon, HORIZON_BYTES);
+    if (invalid !== undefined) return this.refuse(channel, call, invalid);
+    const guard = { decisionKey: body.length === 0 ? undefined : body, base, horizon, seenCommit };
+    this.#replica.apply(new IncomingApply(this, call, channel, 'accept', guard), 0);
   }
 
   #prepare(call: v1.Call, channel: ServerChannel): void {
     const { version, above } = call;
-    if (version.length !== VERSION_BYTES) {
-      const why = `${version.length} bytes, a ballot has ${VERSION_BYTES}`;
-      this.refuse(channel, call, invalidArgument('version', why));
-    } else if (above.length !== 0 && above.length !== VERSION_BYTES) {
-      const why = `${above.length} bytes, it must be ${VERSION_BYTES}, or 0 for none`;
-      this.refuse(channel, call, invalidArgument('above', why));
-    } else {
-      this.#replica.prepare(new IncomingPrepare(this, call, channel), 0);
-    }
+    const invalid =
+      version.length === VERSION_BYTES
+        ? checkOptionalBytes('above', above, VERSION_BYTES)
+        : invalidArgument('version', `${version.length} bytes, a ballot has ${VERSION_BYTES}`);
+    if (invalid !== undefined) return this.refuse(channel, call, invalid);
+    this.#replica.prepare(new IncomingPrepare(this, call, channel), 0);
   }
 
   async #scan(call: v1.Call): Promise<OutgoingAnswer> {
@@ -235,6 +244,12 @@ export class PeerChannelHost extends Replier implements ChannelHost {
   }
 }
 
+/** Returns an error unless the field is empty or has exactly `size` bytes. */
+function checkOptionalBytes(field: string, bytes: Uint8Array, size: number): KvError | undefined {
+  if (bytes.length === 0 || bytes.length === size) return undefined;
+  return invalidArgument(field, `${bytes.length} bytes, it must be ${size}, or 0 for none`);
+}
+
 /** A call from another node. It is also the replica's call, so a request needs no second object. */
 abstract class IncomingCall {
   readonly key: Uint8Array;
@@ -267,6 +282,7 @@ class IncomingApply extends IncomingCall implements ApplyCall {
     call: v1.Call,
     channel: ServerChannel,
     readonly source: ApplySource,
+    readonly guard?: AcceptGuard,
   ) {
     super(host, call, channel);
     this.record = call.record;

@@ -22,12 +22,14 @@ import { SimBackups } from '../backup/sim-backups.js';
 import { SortedEntries } from '../../sim/sorted-entries.js';
 import { onStage, type Stage } from '../../sim/stage.js';
 import {
+  afterDecision,
   around,
   beforeDecision,
   Gate,
   halfApplied,
   losingAnswer,
   refusals,
+  withoutEarlyResolution,
   withoutHedging,
   withoutSettling,
 } from './interference.js';
@@ -167,8 +169,11 @@ const CASES: readonly Case[] = [
         if (decision.kind === 'applied') await self.deleteDecision(key, decision.version);
         return finish(key, decision, scope);
       }),
-    scene: (play) =>
-      play.stopped(halfApplied(), () => play.stage.sleep(FORGOTTEN_MS).then(() => play.readBoth())),
+    scene(play) {
+      withoutEarlyResolution();
+      const forget = () => play.stage.sleep(FORGOTTEN_MS).then(() => play.readBoth());
+      return play.stopped(halfApplied(), forget);
+    },
   },
   {
     defect: 'a write drops an intent without asking',
@@ -316,8 +321,7 @@ const CASES: readonly Case[] = [
       }),
     async scene(play) {
       withFastClock();
-      const gate = new Gate();
-      around(Commits, 'finish', (finish, given) => gate.pass().then(() => finish(...given)));
+      const gate = afterDecision();
       await play.stopped(gate, () =>
         play.log.put(play.kv, 'b', 'LINEARIZABLE').then(() => play.readBoth()),
       );
@@ -330,8 +334,7 @@ const CASES: readonly Case[] = [
     async scene(play) {
       const { stage, kv } = play;
       withFastClock();
-      const gate = new Gate();
-      around(Commits, 'finish', (finish, given) => gate.pass().then(() => finish(...given)));
+      const gate = afterDecision();
       play.refusing.all.add('n3 b');
       const [order] = coordinatorsOf(createPlacement(kv.cluster().members, 3));
       const [kept, lost] = order?.[0] === 0 ? ['n1', 'n2'] : ['n2', 'n1'];

@@ -1,5 +1,6 @@
 import { onTestFinished, vi } from 'vitest';
 import { Hedging } from '../../../src/client/requests/hedging.js';
+import { Round } from '../../../src/coordinator/paxos/round.js';
 import { Commits } from '../../../src/coordinator/transactions/commits.js';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -50,13 +51,27 @@ export function beforeDecision(): Gate {
   return gate;
 }
 
+/** Stops the next commit when its decision is chosen, and no key has the new value. */
+export function afterDecision(): Gate {
+  const gate = new Gate();
+  withoutEarlyResolution();
+  around(Commits, 'finish', (finish, given) => gate.pass().then(() => finish(...given)));
+  return gate;
+}
+
+/** Commits resolve their intents only after the decision, as if their keys had different replicas. */
+export function withoutEarlyResolution(): void {
+  around(Round, 'describeAlmostChosen', () => undefined);
+}
+
 /** Stops the next commit when only its first key has the new value. */
 export function halfApplied(): Gate {
   const gate = new Gate();
-  around(Commits, 'resolveIntents', async (resolve, [keys, attempt, outcome, scope, placed]) => {
-    await resolve(keys.slice(0, 1), attempt, outcome, scope, placed);
+  around(Commits, 'resolveIntents', async (resolve, given) => {
+    const [keys, attempt, outcome, scope, placed, decision] = given;
+    await resolve(keys.slice(0, 1), attempt, outcome, scope, placed, decision);
     await gate.pass();
-    await resolve(keys.slice(1), attempt, outcome, scope, placed?.slice(1));
+    await resolve(keys.slice(1), attempt, outcome, scope, placed?.slice(1), decision);
   });
   return gate;
 }

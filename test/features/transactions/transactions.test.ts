@@ -41,9 +41,9 @@ async function abandoned(kv: Kv<string>, gate: Gate): Promise<KvError> {
 /** Collects the key of each prepare from now on. */
 function preparedKeys(): string[] {
   const prepared: string[] = [];
-  around(Round, 'prepare', (prepare, _, { key }) => {
+  around(Round, 'prepare', (prepare, given, { key }) => {
     prepared.push(Buffer.from(key).toString());
-    prepare();
+    prepare(...given);
   });
   return prepared;
 }

@@ -1,5 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
+import type { AcceptGuard } from '../../../src/core/paxos/guard.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import type {
@@ -38,6 +39,7 @@ class Call implements ApplyCall, ReadCall, PrepareCall {
   readonly record: Uint8Array;
   readonly source: ApplySource = 'write';
   readonly horizon: Uint8Array = EMPTY;
+  readonly guard: AcceptGuard | undefined = undefined;
   readonly ballot = SIXTEEN_BYTES;
   readonly above: Uint8Array = EMPTY;
   readonly known: Uint8Array = EMPTY;
@@ -48,7 +50,7 @@ class Call implements ApplyCall, ReadCall, PrepareCall {
   constructor(
     readonly name: string,
     readonly deadlineMs: number,
-    fields: Partial<Pick<Call, 'record' | 'source' | 'horizon' | 'above' | 'known'>> = {},
+    fields: Partial<Pick<Call, 'record' | 'source' | 'horizon' | 'guard' | 'above' | 'known'>> = {},
     readonly onAnswer: (answer: Answer) => void = () => {},
   ) {
     this.key = text(name);
@@ -78,6 +80,23 @@ class Call implements ApplyCall, ReadCall, PrepareCall {
 /** The contract of the peer port, through which a node calls another node's replica. */
 export function describePeer(name: string, onStage: OnStage): void {
   describe(name, () => {
+    test('carries the guard of an accept', () =>
+      onStage(async (stage) => {
+        const peer = await connect(stage);
+        const base = headerOf(recordOf('k', 'v', 4));
+        const guards = [
+          { decisionKey: undefined, base: EMPTY, horizon: EMPTY, seenCommit: 0 },
+          { decisionKey: undefined, base, horizon: SIXTEEN_BYTES, seenCommit: 2 ** 45 },
+          { decisionKey: text('decision'), base, horizon: EMPTY, seenCommit: 1 },
+        ];
+        for (const guard of guards) {
+          const accept = soon(stage, 'k', { source: 'accept', guard });
+          peer.apply(accept, 0);
+          await stage.until(() => accept.answers.length > 0);
+        }
+        expect(stage.replica.applied.map(({ guard }) => guard)).toEqual(guards);
+      }));
+
     test('carries calls and answers as they were given', () =>
       onStage(async (stage) => {
         const { replica } = stage;

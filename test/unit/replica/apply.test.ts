@@ -4,7 +4,7 @@ import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import { decisionKey } from '../../../src/core/transactions/decision.js';
-import type { ApplySource, PrepareCall } from '../../../src/io/messages/peer.js';
+import type { ApplySource } from '../../../src/io/messages/peer.js';
 import type { Space } from '../../../src/io/ports/store.js';
 import { answerTo, applyRecord } from '../../../src/replica/commit/apply.js';
 import {
@@ -103,7 +103,7 @@ describe('a group', () => {
     expect(group.accepted()).toEqual([calls[0], calls[1], calls[4]]);
     const hashes = [calls[0]!.keyHash, KEY_HASH];
     expect(hashes.map((keyHash) => group.mentions(keyHash))).toEqual([true, false]);
-    expect(group.find(calls[0] as unknown as PrepareCall)).toBe(keys[0]);
+    expect(group.find(calls[0]!.key, calls[0]!.keyHash)).toBe(keys[0]);
     expect(group.answer()).toEqual({ applied: 2, kept: 1 });
   });
 

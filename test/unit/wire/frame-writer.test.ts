@@ -48,6 +48,7 @@ const call: fc.Arbitrary<v1.Call.$Properties> = fc.record(
     maxLagMs: number,
     openMs: number,
     probe: fc.boolean(),
+    seenCommit: fc.maxSafeNat(),
     fresh: fc.boolean(),
   } satisfies EachFieldOf<v1.Call.$Properties>,
   { requiredKeys: [] },

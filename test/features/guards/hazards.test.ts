@@ -1,0 +1,358 @@
+import { describe, expect, test } from 'vitest';
+import { NO_BYTES } from '../../../src/core/bytes.js';
+import { allPartitions } from '../../../src/core/cluster/partition-set.js';
+import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
+import { GUARDED_ACCEPTS } from '../../../src/core/paxos/guard.js';
+import { decodeRecord, hasIntent } from '../../../src/core/records/record.js';
+import { isDecisionKey } from '../../../src/core/transactions/decision.js';
+import { KNOWS, type NodeAnswer } from '../../../src/io/messages/link.js';
+import type { ApplyAnswer, ApplyCall } from '../../../src/io/messages/peer.js';
+import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
+import { LocalReplica } from '../../../src/replica/local-replica.js';
+import { PlacementGate } from '../../../src/replica/membership/placement-gate.js';
+import { Guards } from '../../../src/replica/paxos/guards.js';
+import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import { termsOf } from '../../sim/wrap.js';
+import { putOf, recordAt, type OperationInput } from '../../unit/coordinator/fixture.js';
+import {
+  KEY,
+  onChangeStage,
+  replacing,
+  type ChangeStage,
+  type Setting,
+} from '../membership/change-stage.js';
+import { around, withoutHedging, withoutSettling } from '../transactions/interference.js';
+
+const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
+const IF_ABSENT = { level: 'LINEARIZABLE', expect: encodeExpectation({ kind: 'absent' }) } as const;
+const ALL_PROMISES = { partitions: allPartitions(), after: NO_BYTES, placementVersion: 1 };
+const ROUND_TRIP_MS = 80;
+
+/** Plays a scene on one node for each of `zones`, each of which holds every key. */
+function onNodes(
+  zones: string,
+  scene: (stage: ChangeStage) => Promise<void>,
+  setting: Setting = {},
+): Promise<void> {
+  const layout = { zones: Array.from(zones), replication: zones.length, spares: 1 };
+  return onChangeStage({ ...layout, ...setting }, async (stage) => {
+    await stage.sleep(2_000);
+    await scene(stage);
+  });
+}
+
+function setZonesApart({ world }: ChangeStage): void {
+  for (const [from, one] of world.shape.members.entries()) {
+    for (const [to, other] of world.shape.members.entries())
+      if (one.zone !== other.zone) world.network.delay(from, to, ROUND_TRIP_MS / 2);
+  }
+}
+
+async function countRoundTrips(stage: ChangeStage, work: () => Promise<unknown>): Promise<number> {
+  const { wallMs } = stage;
+  await work();
+  return Math.round((stage.wallMs - wallMs) / ROUND_TRIP_MS);
+}
+
+interface PutInput extends OperationInput {
+  readonly key?: string;
+  readonly wallMs?: number;
+}
+
+/** Puts a value through the coordinator of one node. No SDK retries it elsewhere. */
+function put(
+  stage: ChangeStage,
+  id: string,
+  value: string,
+  { wallMs = stage.wallMs, key = 'key', ...input }: PutInput = {},
+): Promise<NodeAnswer> {
+  const version = { wallMs, logical: 0, writerHi: 7, writerLo: 7 };
+  const record = recordAt(key, value, 0, { version });
+  const operation = putOf(key, record, { deadlineMs: stage.deadlineOn(id, 1_000), ...input });
+  return new Promise((onAnswer) => stage.node(id).coordinator.execute({ ...operation, onAnswer }));
+}
+
+function valueOn(stage: ChangeStage, id: string): string | undefined {
+  const record = stage.machine(id).disk.holds(recordKey(KEY));
+  return record && Buffer.from(decodeRecord(record)?.value ?? []).toString();
+}
+
+/** Holds back the calls that `isDelayed` selects, and collects them by their receiver. */
+function delaying(isDelayed: (call: ApplyCall, id: string) => boolean): Map<string, ApplyCall> {
+  const delayed = new Map<string, ApplyCall>();
+  around(LocalReplica, 'apply', (apply, [call, slot], { nodeId }) => {
+    if (call.deadlineMs !== Infinity && isDelayed(call, nodeId)) delayed.set(nodeId, call);
+    else apply(call, slot);
+  });
+  return delayed;
+}
+
+/** A call carries its timeout and not its deadline, so a delay in the network does not expire it. */
+function deliver(
+  stage: ChangeStage,
+  id: string,
+  call: ApplyCall | undefined,
+): Promise<ApplyAnswer> {
+  return new Promise((resolve) => {
+    const late = { ...termsOf(call as ApplyCall), deadlineMs: Infinity };
+    stage.node(id).replica.apply({ ...late, onApplied: (_, answer) => resolve(answer) }, 0);
+  });
+}
+
+describe('a guarded accept that is delayed until its promise is lost', () => {
+  interface Loss {
+    /** Makes n1 lose its promise, and returns the replica that then accepts an older write. */
+    readonly lose: (stage: ChangeStage) => Promise<string>;
+    readonly plant?: () => void;
+  }
+  const LOSSES: Record<string, Loss> = {
+    'with a disk': {
+      async lose(stage) {
+        stage.wipe('n1');
+        await stage.until(() => stage.serves('n1'));
+        return 'n1';
+      },
+    },
+    'with a damaged record that had taken its place': {
+      async lose(stage) {
+        await stage.store(['n1'], 'key', 'newer');
+        stage.damage('n1', 'key');
+        await stage.until(() => !stage.has('n1'));
+        return 'n1';
+      },
+    },
+    'with a member that is replaced': {
+      async lose(stage) {
+        stage.machine('n1').crash(true);
+        await stage.sleep(8_000);
+        await stage.change(replacing('n1', 'n4', 'n1'), 'n2');
+        return 'n4';
+      },
+      plant: () => around(PlacementGate, 'checkCall', () => undefined),
+    },
+  };
+
+  /** Returns what n2 holds after it has received a compare-and-set that expects no value. */
+  async function playLoss({ lose }: Loss): Promise<string | undefined> {
+    let value: string | undefined;
+    withoutSettling();
+    const delayed = delaying((call, id) => call.guard !== undefined || id === 'n2');
+    await onNodes(
+      'abc',
+      async (stage) => {
+        const wallMs = stage.wallMs - 1;
+        expect(await put(stage, 'n1', 'cas', IF_ABSENT)).toMatchObject({ outcome: 'unknown' });
+        const guarded = delayed.get('n2');
+        const writer = await lose(stage);
+        await stage.sleep(1_000);
+        expect(await put(stage, writer, 'put', { wallMs })).toMatchObject({ code: undefined });
+        await deliver(stage, 'n2', guarded);
+        value = valueOn(stage, 'n2');
+      },
+      { antiEntropyMs: 1_000 },
+    );
+    return value;
+  }
+
+  test.each(Object.entries(LOSSES))('%s is refused', async (_, loss) => {
+    expect(await playLoss(loss)).toBeUndefined();
+  });
+
+  test.each(Object.entries(LOSSES))(
+    '%s would replace an acknowledged write if guards did not expire',
+    async (_, loss) => {
+      around(Guards, 'expire', () => {});
+      loss.plant?.();
+      expect(await playLoss(loss)).toBe('cas');
+    },
+  );
+});
+
+test('a rebuild waits for a guarded accept that is on its way to the disk of a source', () =>
+  onNodes('abc', async (stage) => {
+    withoutSettling();
+    delaying(({ guard }, id) => guard !== undefined && id === 'n3');
+    const { disk } = stage.machine('n2');
+    const { replica } = stage.node('n2');
+    around(LocalReplica, 'apply', (apply, given, self) => {
+      if (self === replica) disk.hangs = 'writes';
+      apply(...given);
+    });
+    await put(stage, 'n1', 'cas', IF_ABSENT);
+    let isListed = false;
+    void replica.ask('promises', ALL_PROMISES, Infinity).then(() => (isListed = true));
+    stage.wipe('n1');
+    await stage.sleep(3_000);
+    expect([isListed, stage.serves('n1')]).toEqual([false, false]);
+    disk.hangs = 'nothing';
+    await stage.until(() => stage.serves('n1'));
+    expect([isListed, valueOn(stage, 'n1')]).toEqual([true, 'cas']);
+  }));
+
+/** Returns whether a replica stores a transaction's value if it holds the decision, after `meanwhile`. */
+async function isResolved(meanwhile: (replica: LocalReplica, decision: ApplyCall) => void) {
+  let stored = false;
+  withoutHedging();
+  withoutSettling();
+  const values = delaying(({ guard }) => guard?.decisionKey !== undefined);
+  let coordinator = '';
+  const decisions = delaying(({ key }, id) => isDecisionKey(key) && id !== coordinator);
+  around(LocalReplica, 'prepare', (prepare, given, { nodeId }) => {
+    coordinator ||= nodeId;
+    prepare(...given);
+  });
+  await onNodes('abc', async (stage) => {
+    const kv = await stage.connect();
+    const commit = kv.transaction().put('key', 'new').commit({ timeoutMs: 15 });
+    await expect(commit).rejects.toMatchObject({ outcome: 'unknown' });
+    const [id = ''] = values.keys();
+    const decision = decisions.get(id) as ApplyCall;
+    expect(await deliver(stage, id, values.get(id))).toMatchObject({ kind: 'refused' });
+    expect(hasIntent(stage.machine(id).disk.holds(recordKey(KEY)) as Uint8Array)).toBe(true);
+    await deliver(stage, id, decision);
+    meanwhile(stage.node(id).replica, decision);
+    await deliver(stage, id, values.get(id));
+    stored = valueOn(stage, id) === 'new';
+  });
+  return stored;
+}
+
+/** What a rebuild leaves if it copies the decision, and the promise of a round that aborts. */
+function putInDoubt({ promises }: LocalReplica, { key, keyHash }: ApplyCall): void {
+  promises.raise(key, keyHash, new Uint8Array(16).fill(2));
+  promises.doubt(key, keyHash);
+}
+
+function listPromises(replica: LocalReplica): void {
+  void replica.ask('promises', ALL_PROMISES, Infinity);
+}
+
+describe('the values of a transaction, sent before its decision is chosen,', () => {
+  test('are stored only by a replica that has accepted the decision', async () => {
+    expect(await isResolved(() => {})).toBe(true);
+  });
+
+  test('are refused by a replica that is in doubt of the decision', async () => {
+    expect(await isResolved(putInDoubt)).toBe(false);
+  });
+
+  test('would be stored there if the guard ignored the doubt', async () => {
+    around(PromisedBallots, 'checkNotInDoubt', () => undefined);
+    expect(await isResolved(putInDoubt)).toBe(true);
+  });
+
+  test('are refused by a replica that has listed its promises since', async () => {
+    expect(await isResolved(listPromises)).toBe(false);
+  });
+
+  test('are sent again with a prepare if no guard holds', () =>
+    onNodes('abc', async (stage) => {
+      const kv = await stage.connect();
+      setZonesApart(stage);
+      around(Guards, 'check', (check, [call, guard, holds, find]) =>
+        check(call, guard, holds, guard.decisionKey ? () => undefined : find),
+      );
+      const commit = () => kv.transaction().put('a', '1').put('b', '2').commit();
+      expect(await countRoundTrips(stage, commit)).toBe(4);
+      expect(await kv.getMany(['a', 'b'])).toEqual(['1', '2']);
+    }));
+});
+
+test('a coordinator whose replica is behind runs an ordinary round, without a pause', () =>
+  onNodes('abc', async (stage) => {
+    await stage.store(['n2', 'n3'], 'key', 'missed');
+    setZonesApart(stage);
+    await stage.sleep(5);
+    let answer: NodeAnswer | undefined;
+    const cas = async () => (answer = await put(stage, 'n1', 'cas', IF_ABSENT));
+    expect(await countRoundTrips(stage, cas)).toBe(3);
+    expect([answer?.result, valueOn(stage, 'n1')]).toEqual([ANSWERED.lost, 'missed']);
+  }));
+
+test('a snapshot is not given a guarded record that loses to the one on disk', () =>
+  onNodes('abc', async (stage) => {
+    const delayed = delaying(({ guard }) => guard !== undefined);
+    await put(stage, 'n1', 'cas', IF_ABSENT);
+    await stage.store(['n2'], 'key', 'newer');
+    const accepted: ApplyCall[] = [];
+    around(
+      CommitGroup,
+      'answer',
+      (answer, _, group) => (accepted.push(...group.accepted()), answer()),
+    );
+    expect(await deliver(stage, 'n2', delayed.get('n2'))).toMatchObject({ kind: 'refused' });
+    expect(accepted).toEqual([]);
+  }));
+
+test('a replica refuses a guarded ballot that is ahead of its clock', () =>
+  onNodes('abc', async (stage) => {
+    const delayed = delaying(({ guard }) => guard !== undefined);
+    await put(stage, 'n1', 'cas', IF_ABSENT);
+    stage.machine('n2').clock.setSkew(-60_000);
+    const answer = await deliver(stage, 'n2', delayed.get('n2'));
+    expect(answer).toMatchObject({ kind: 'refused', code: 'CLOCK_DRIFT' });
+  }));
+
+test('an isolated coordinator reports unknown until it suspects its peers, and then none', () =>
+  onNodes('abc', async (stage) => {
+    for (const other of [1, 2]) {
+      stage.world.network.cut(0, other);
+      stage.world.network.cut(other, 0);
+    }
+    const outcomes = [];
+    for (let i = 0; i < 40; i++) {
+      const answer = put(stage, 'n1', '', { ...IF_ABSENT, key: `key ${i}` });
+      outcomes.push(answer.then(({ outcome }) => outcome));
+      await stage.sleep(250);
+    }
+    expect(await Promise.all(outcomes)).toEqual(['unknown', ...Array<string>(39).fill('none')]);
+  }));
+
+describe.each(['abc', 'aaabbb'])('in the zones %s, which are far apart,', (zones) => {
+  test('a write takes one round trip, a transaction two, and a read right after them one', () =>
+    onNodes(zones, async (stage) => {
+      setZonesApart(stage);
+      await stage.sleep(20_000);
+      const kv = await stage.connect();
+      const counts = [];
+      for (const work of [
+        () => kv.put('a', '', LINEARIZABLE),
+        () => kv.get('a', LINEARIZABLE),
+        () => kv.transaction().put('b', '').put('c', '').put('d', '').commit(),
+        () => kv.get('b', LINEARIZABLE),
+      ])
+        counts.push(await countRoundTrips(stage, work));
+      expect(counts).toEqual([1, 1, 2, 1]);
+    }));
+});
+
+test('a replica of an earlier release gets an ordinary accept once another guard has held', () =>
+  onNodes('abc', async (stage) => {
+    const old = stage.machine('n3');
+    old.crash(false);
+    old.knows = KNOWS.filter((feature) => feature !== GUARDED_ACCEPTS);
+    old.start();
+    stage.world.network.delay(0, 2, 20);
+    await stage.sleep(10_000);
+    const received: string[] = [];
+    around(LocalReplica, 'apply', (apply, [call, slot], { nodeId }) => {
+      received.push(`${nodeId} ${call.guard ? 'guarded' : 'ordinary'}`);
+      apply(call, slot);
+    });
+    await put(stage, 'n1', 'cas', IF_ABSENT);
+    await stage.until(() => stage.has('n3'));
+    expect(received).toEqual(['n2 guarded', 'n1 ordinary', 'n3 ordinary']);
+  }));
+
+test('a lock that expired before all nodes restarted is taken at the first attempt', () =>
+  onNodes('aaa', async (stage) => {
+    await put(stage, 'n1', JSON.stringify({ holder: 'dead', ttlMs: 10_000 }), IF_ABSENT);
+    await stage.sleep(100);
+    for (const id of ['n1', 'n2', 'n3']) stage.machine(id).crash(false);
+    for (const id of ['n1', 'n2', 'n3']) stage.machine(id).start();
+    await stage.sleep(15_000);
+    const kv = await stage.connect();
+    expect(await kv.tryLock('key', { ttlMs: 10_000 })).toBeDefined();
+  }));
