@@ -154,6 +154,7 @@ export class LocalReplica extends ForwardingPeer {
     folder.store.meter = options.meter;
     this.#commit = new GroupCommit({
       recheck: (call) => this.gate.recheck(call),
+      checkHeld: (call) => this.gate.checkCall(call, 'write'),
       promises: this.promises,
       known: this.#known,
       horizons: table,

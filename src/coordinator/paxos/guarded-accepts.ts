@@ -1,10 +1,12 @@
 import { GUARDED_ACCEPTS, type AcceptGuard } from '../../core/paxos/guard.js';
-import { NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
+import { hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
 import type { ApplyAnswer, ApplyCall } from '../../io/messages/peer.js';
+import { isStored, type SlotAnswer } from '../answers.js';
 import type { Context } from '../context.js';
 import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
+import type { TrailingAccept } from '../trailing-accepts.js';
 
 /**
  * Chooses the near replicas of a guarded accept (core/paxos/guard.ts): this node and others of its
@@ -20,29 +22,115 @@ export function chooseNearReplicas(context: Context, route: Route, nowMs: number
   const own = peers[order[0] as number] as PeerState;
   if (!own.local || quorum < 2) return NO_SLOTS;
   let near = NO_SLOTS;
-  let receiversInZone = 0;
+  let healthyInZone = 0;
   for (let at = 0; at < order.length; at++) {
     const slot = order[at] as number;
     const peer = peers[slot] as PeerState;
-    // If a majority is out of reach, a prepare finds that out while the outcome is still `none`.
-    if (peer.isAvoided(nowMs) || peer.obstacle(nowMs) !== undefined) return NO_SLOTS;
+    const isReachable = peer.obstacle(nowMs) === undefined;
+    const isHealthy = isReachable && !peer.isAvoided(nowMs);
+    // If a majority may be out of reach, a prepare finds that out while the outcome is still `none`.
+    if (at < quorum && !isHealthy) return NO_SLOTS;
+    if (isHealthy && peer.zone === own.zone) healthyInZone++;
     if (at < quorum - 1) {
       if (peer.zone !== own.zone) return NO_SLOTS;
       near |= slotBit(slot);
-    } else if (!checksGuards(context, peer)) return NO_SLOTS;
-    else if (peer.zone === own.zone) receiversInZone++;
-    else return receiversInZone === 0 ? near : NO_SLOTS;
+    } else if (isReachable && !checksGuards(context, peer)) {
+      // The round must not depend on fewer replicas than an ordinary one.
+      return NO_SLOTS;
+    }
   }
-  return quorum === 2 && receiversInZone === 2 ? near : NO_SLOTS;
+  return healthyInZone < quorum || (quorum === 2 && healthyInZone === 3) ? near : NO_SLOTS;
 }
 
 /** Whether a replica can be sent a guarded accept. Earlier releases cannot. */
-export function checksGuards({ knownBy }: Context, { nodeId, peer }: PeerState): boolean {
+function checksGuards({ knownBy }: Context, { nodeId, peer }: PeerState): boolean {
   return peer.seenCommit !== undefined && knownBy?.(nodeId)?.includes(GUARDED_ACCEPTS) === true;
 }
 
-/** The accept of a round for one replica, with a guard. The round gets the answer. */
-export class GuardedAccept implements ApplyCall {
+/** What {@link GuardedAccepts} needs of its round. */
+export interface GuardedRound extends ApplyCall {
+  readonly ballot: Uint8Array;
+  readonly answers: readonly SlotAnswer[];
+  /** Counts the answer of a replica. */
+  count(slot: number, answer: ApplyAnswer): void;
+  /** These replicas will not be sent the record. */
+  skip(slots: Slots): void;
+}
+
+/**
+ * Sends the record of a guarded round. The replicas that are not near get it first, with a guard.
+ * Once a guard has held, the record is valid, and all others get an ordinary accept.
+ */
+export class GuardedAccepts {
+  /** The slots that wait for a guard to hold. They count as pending. */
+  withheld: Slots = NO_SLOTS;
+  /** The slots that have not answered their guarded accept. */
+  #guarded: Slots = NO_SLOTS;
+  /** The slots whose guard has failed. They still need the record, although they no longer count. */
+  #failed: Slots = NO_SLOTS;
+  #hasGuardHeld = false;
+
+  constructor(
+    private readonly context: Context,
+    private readonly peers: readonly PeerState[],
+    private readonly round: GuardedRound,
+  ) {}
+
+  start(near: Slots, { decisionKey, base, horizon }: Omit<AcceptGuard, 'seenCommit'>): void {
+    const { context, peers, round } = this;
+    for (let slot = 0; slot < peers.length; slot++) {
+      if (round.answers[slot] !== 'pending') continue;
+      const peer = peers[slot] as PeerState;
+      // A replica may have reconnected with another release since the near ones were chosen.
+      if (hasSlot(near, slot) || !checksGuards(context, peer)) {
+        this.withheld |= slotBit(slot);
+        continue;
+      }
+      this.#guarded |= slotBit(slot);
+      this.#send(slot, { decisionKey, base, horizon, seenCommit: peer.peer.seenCommit as number });
+    }
+    this.#proceed();
+  }
+
+  onApplied(call: Accept, slot: number, answer: ApplyAnswer): void {
+    const { round } = this;
+    const peer = this.peers[slot] as PeerState;
+    peer.answered(peer.writes, answer, call.key.length + call.record.length, call.sentMs);
+    if (call.trailing !== undefined) peer.trailingAccepts.remove(call.trailing);
+    if (call.guard !== undefined) {
+      this.#guarded &= ~slotBit(slot);
+      this.#hasGuardHeld ||= isStored(answer);
+      // A guard that fails names the round's own ballot, unless there is a competing round.
+      const promised = answer.kind === 'refused' ? answer.promised : undefined;
+      if (promised && Buffer.compare(promised, round.ballot) === 0) this.#failed |= slotBit(slot);
+      this.#proceed();
+    }
+    if (round.answers[slot] === 'pending') round.count(slot, answer);
+  }
+
+  /** Sends the ordinary accepts if a guard has held, and gives them up if none can hold any more. */
+  #proceed(): void {
+    if (!this.#hasGuardHeld && this.#guarded !== NO_SLOTS) return;
+    const { withheld } = this;
+    const due = withheld | this.#failed;
+    this.withheld = this.#failed = NO_SLOTS;
+    if (!this.#hasGuardHeld) return this.round.skip(withheld);
+    for (let slot = 0; slot < this.peers.length; slot++)
+      if (hasSlot(due, slot)) this.#send(slot, undefined);
+  }
+
+  #send(slot: number, guard: AcceptGuard | undefined): void {
+    const { round } = this;
+    const peer = this.peers[slot] as PeerState;
+    const nowMs = this.context.clock.monotonicMs();
+    const trailing = guard === undefined ? peer.trailingAccepts.add(round.keyHash) : undefined;
+    peer.sent(peer.writes, nowMs, round.key.length + round.record.length);
+    peer.peer.apply(new Accept(this, round, guard, trailing, nowMs), slot);
+  }
+}
+
+/** The call to one replica. It has either a guard, or an entry among the trailing accepts. */
+class Accept implements ApplyCall {
   readonly source = 'accept';
   readonly horizon = NO_HORIZON;
   readonly key: Uint8Array;
@@ -53,8 +141,11 @@ export class GuardedAccept implements ApplyCall {
   readonly traceparent: Uint8Array;
 
   constructor(
-    private readonly round: ApplyCall,
-    readonly guard: AcceptGuard,
+    private readonly sender: GuardedAccepts,
+    round: ApplyCall,
+    readonly guard: AcceptGuard | undefined,
+    readonly trailing: TrailingAccept | undefined,
+    readonly sentMs: number,
   ) {
     this.key = round.key;
     this.keyHash = round.keyHash;
@@ -65,6 +156,6 @@ export class GuardedAccept implements ApplyCall {
   }
 
   onApplied(slot: number, answer: ApplyAnswer): void {
-    this.round.onApplied(slot, answer);
+    this.sender.onApplied(this, slot, answer);
   }
 }

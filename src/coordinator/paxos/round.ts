@@ -1,7 +1,6 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
 import { invariant } from '../../core/invariant.js';
-import type { AcceptGuard } from '../../core/paxos/guard.js';
 import { AcceptTally, PrepareTally } from '../../core/paxos/round-tally.js';
 import {
   compareRecords,
@@ -17,16 +16,15 @@ import {
   VERSION_BYTES,
   type Version,
 } from '../../core/records/version.js';
-import type { ApplyAnswer, ApplyCall, PrepareAnswer, PrepareCall } from '../../io/messages/peer.js';
+import type { ApplyAnswer, PrepareAnswer, PrepareCall } from '../../io/messages/peer.js';
 import { CORRUPT, isStored, mayHaveStored, type SlotAnswer } from '../answers.js';
 import type { Context } from '../context.js';
 import { discardEarlierIncarnations } from '../incarnations.js';
 import { keepHints } from '../keep-hints.js';
 import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
-import type { TrailingAccept } from '../trailing-accepts.js';
 import type { Target } from '../validation.js';
-import { checksGuards, chooseNearReplicas, GuardedAccept } from './guarded-accepts.js';
+import { chooseNearReplicas, GuardedAccepts, type GuardedRound } from './guarded-accepts.js';
 import type { AlmostChosen } from './linear-task.js';
 
 /** How a round reports to its request: at most one result for each phase. */
@@ -49,9 +47,9 @@ export interface RoundEvents {
  * round still count for the health of peers, and for hints.
  *
  * A *guarded* round lacks one vote when it proposes, and lets the receivers cast it
- * (core/paxos/guard.ts). It withholds the record from its near replicas until a guard has held.
+ * (core/paxos/guard.ts). {@link GuardedAccepts} sends its record.
  */
-export class Round implements PrepareCall, ApplyCall {
+export class Round implements PrepareCall, GuardedRound {
   readonly source = 'accept';
   readonly horizon = NO_HORIZON;
   readonly key: Uint8Array;
@@ -77,13 +75,7 @@ export class Round implements PrepareCall, ApplyCall {
   #waitsSinceMs = 0;
   /** The near replicas. There are none unless the round is guarded. */
   #near: Slots = NO_SLOTS;
-  /** The slots that have not answered their guarded accept. */
-  #guarded: Slots = NO_SLOTS;
-  /** The slots that get an ordinary accept once a guard has held. They count as pending. */
-  #withheld: Slots = NO_SLOTS;
-  /** By slot: the accepts that were withheld, and have been sent at `#releasedMs`. */
-  #trailing: TrailingAccept[] | undefined;
-  #releasedMs = 0;
+  #guarded: GuardedAccepts | undefined;
   #wasChosen = false;
   #preparedMs = 0;
   #proposedMs = 0;
@@ -148,8 +140,7 @@ export class Round implements PrepareCall, ApplyCall {
     const sinceMs = this.#waitsSinceMs;
     const { peers } = this.#route;
     for (let slot = 0; slot < peers.length; slot++) {
-      if (this.answers[slot] !== 'pending' || hasSlot(this.#overdue | this.#withheld, slot))
-        continue;
+      if (this.answers[slot] !== 'pending' || hasSlot(this.#unexpected, slot)) continue;
       const peer = peers[slot] as PeerState;
       if (!hedging.isOverdue(peer, peer.writes, sinceMs, nowMs)) continue;
       this.#overdue |= slotBit(slot);
@@ -182,13 +173,10 @@ export class Round implements PrepareCall, ApplyCall {
       this.answers[slot] = obstacle ?? 'pending';
       if (obstacle === undefined) this.accepted.sent(slot);
     }
-    if (this.accepted.verdict === 'missed') this.#giveUp(this.#route.all);
+    if (this.accepted.verdict === 'missed') this.skip(this.#route.all);
     else if (decision !== undefined) this.#guardByDecision(decision);
     else if (this.isGuarded) this.#guardByPromises();
-    else {
-      for (let slot = 0; slot < peers.length; slot++)
-        if (this.answers[slot] === 'pending') this.#send(this, slot, nowMs);
-    }
+    else this.#sendToAll();
     this.#checkAccepted();
   }
 
@@ -232,12 +220,13 @@ export class Round implements PrepareCall, ApplyCall {
   }
 
   onApplied(slot: number, answer: ApplyAnswer): void {
-    invariant(this.answers[slot] === 'pending', 'a replica answered an accept twice, or unasked');
     const peer = this.#route.peers[slot] as PeerState;
-    const trailing = this.#trailing?.[slot];
-    const sentMs = trailing === undefined ? this.#proposedMs : this.#releasedMs;
-    peer.answered(peer.writes, answer, this.#recordBytes, sentMs);
-    if (trailing !== undefined) peer.trailingAccepts.remove(trailing);
+    peer.answered(peer.writes, answer, this.#recordBytes, this.#proposedMs);
+    this.count(slot, answer);
+  }
+
+  count(slot: number, answer: ApplyAnswer): void {
+    invariant(this.answers[slot] === 'pending', 'a replica answered an accept twice, or unasked');
     this.answers[slot] = answer;
     const tally = this.accepted;
     switch (answer.kind) {
@@ -260,7 +249,6 @@ export class Round implements PrepareCall, ApplyCall {
         tally.refused(slot);
         break;
     }
-    if (hasSlot(this.#guarded, slot)) this.#onGuardAnswered(slot, answer);
     this.#discardEarlierIncarnations();
     this.#checkAccepted();
     if (tally.complete && this.#wasChosen) {
@@ -268,22 +256,30 @@ export class Round implements PrepareCall, ApplyCall {
     }
   }
 
-  get #recordBytes(): number {
-    return this.key.length + this.record.length;
-  }
-
-  #send(call: ApplyCall, slot: number, nowMs: number): void {
-    const peer = this.#route.peers[slot] as PeerState;
-    peer.sent(peer.writes, nowMs, this.#recordBytes);
-    peer.peer.apply(call, slot);
-  }
-
-  /** Counts those of these slots as refused that are pending. They must not have been sent anything. */
-  #giveUp(slots: Slots): void {
+  skip(slots: Slots): void {
     for (let slot = 0; slot < this.answers.length; slot++) {
       if (!hasSlot(slots, slot) || this.answers[slot] !== 'pending') continue;
       this.answers[slot] = 'not-asked';
       this.accepted.refused(slot);
+    }
+  }
+
+  get #recordBytes(): number {
+    return this.key.length + this.record.length;
+  }
+
+  /** The pending slots that the round does not count on: they are overdue, or wait for a guard. */
+  get #unexpected(): Slots {
+    return this.#overdue | (this.#guarded?.withheld ?? NO_SLOTS);
+  }
+
+  #sendToAll(): void {
+    const { peers } = this.#route;
+    for (let slot = 0; slot < peers.length; slot++) {
+      if (this.answers[slot] !== 'pending') continue;
+      const peer = peers[slot] as PeerState;
+      peer.sent(peer.writes, this.#proposedMs, this.#recordBytes);
+      peer.peer.apply(this, slot);
     }
   }
 
@@ -299,7 +295,7 @@ export class Round implements PrepareCall, ApplyCall {
     const { peers } = this.#route;
     // The votes of the near replicas count under the same conditions as in their own round.
     if (incarnations.version !== incarnationsVersion || clock.monotonicMs() >= this.deadlineMs)
-      return this.#giveUp(this.#route.all);
+      return this.skip(this.#route.all);
     for (const peer of near) {
       invariant(peers.includes(peer), 'a decision would guard a key that has other replicas');
       this.#near |= slotBit(peers.indexOf(peer));
@@ -307,44 +303,9 @@ export class Round implements PrepareCall, ApplyCall {
     this.#sendGuarded(key, header, NO_HORIZON);
   }
 
-  /** Sends guarded accepts to the replicas that are not near, and withholds the others. */
   #sendGuarded(decisionKey: Uint8Array | undefined, base: Uint8Array, horizon: Uint8Array): void {
-    const { peers } = this.#route;
-    for (let slot = 0; slot < peers.length; slot++) {
-      if (this.answers[slot] !== 'pending') continue;
-      const peer = peers[slot] as PeerState;
-      if (hasSlot(this.#near, slot) || !checksGuards(this.context, peer)) {
-        this.#withheld |= slotBit(slot);
-        continue;
-      }
-      const seenCommit = peer.peer.seenCommit as number;
-      const guard: AcceptGuard = { decisionKey, base, horizon, seenCommit };
-      this.#guarded |= slotBit(slot);
-      this.#send(new GuardedAccept(this, guard), slot, this.#proposedMs);
-    }
-    if (this.#guarded === NO_SLOTS) this.#giveUp(this.#withheld);
-  }
-
-  /** Sends the withheld accepts if the guard has held, and gives them up if none can hold any more. */
-  #onGuardAnswered(slot: number, answer: ApplyAnswer): void {
-    this.#guarded &= ~slotBit(slot);
-    if (isStored(answer)) this.#releaseWithheld();
-    else if (this.#guarded === NO_SLOTS) this.#giveUp(this.#withheld);
-  }
-
-  #releaseWithheld(): void {
-    const withheld = this.#withheld;
-    if (withheld === NO_SLOTS) return;
-    this.#withheld = NO_SLOTS;
-    const { peers } = this.#route;
-    const nowMs = this.context.clock.monotonicMs();
-    this.#releasedMs = nowMs;
-    this.#trailing = [];
-    for (let slot = 0; slot < peers.length; slot++) {
-      if (!hasSlot(withheld, slot)) continue;
-      this.#trailing[slot] = (peers[slot] as PeerState).trailingAccepts.add(this.keyHash);
-      this.#send(this, slot, nowMs);
-    }
+    this.#guarded = new GuardedAccepts(this.context, this.#route.peers, this);
+    this.#guarded.start(this.#near, { decisionKey, base, horizon });
   }
 
   /** Turns a guarded round into an ordinary one, because a near replica may not promise. */
@@ -400,7 +361,7 @@ export class Round implements PrepareCall, ApplyCall {
     const nowMs = this.context.clock.monotonicMs();
     const isExpected = (peer: PeerState, slot: number): boolean =>
       this.answers[slot] === 'pending' &&
-      !hasSlot(this.#overdue | this.#withheld, slot) &&
+      !hasSlot(this.#unexpected, slot) &&
       !peer.isAvoided(nowMs);
     if (this.#route.peers.some(isExpected)) return;
     this.#phase = 'left';

@@ -30,7 +30,9 @@ export const GUARDED_ACCEPTS = 'guarded-accepts';
  * all guards that were sent before the listing. The repair of a damaged record and the transfer of
  * a partition list promises in the same way.
  *
- * test/features/guards/model.ts checks these rules for every order of events in a small cluster.
+ * test/features/guards/model.ts checks the guards for every order of events on three replicas, with
+ * one lost disk. Repairs, membership changes and more replicas are left to scripted tests in that
+ * folder, and to the simulation.
  */
 
 /** The condition under which a replica may store the record of a guarded accept. */

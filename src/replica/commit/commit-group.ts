@@ -1,4 +1,4 @@
-import type { ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
+import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { Space } from '../../io/ports/store.js';
 import { answerTo, applyRecord, type CheckGuard } from './apply.js';
 import type { HeldKey } from './held-key.js';
@@ -11,6 +11,8 @@ import type { PromisedBallots } from '../paxos/promised-ballots.js';
 /** What the calls of a group commit are checked against. */
 export interface CommitParts extends GuardParts {
   readonly known: KnownRecords;
+  /** Why a call that has waited in the queue is refused now. */
+  readonly recheck: (call: ApplyCall | PrepareCall) => ReplicaFailure | undefined;
 }
 
 /** The writes of one group commit, and their keys. */

@@ -257,6 +257,7 @@ export class GroupCommit {
       }
       promises.entries.written();
     } else meter?.ended(false);
+    this.guards.isAnyUnsynced = false;
     this.#known.wrote(winners);
     for (const held of winners) promises.clearUpTo(held, held.winner as Uint8Array);
     const { applied, kept } = writes.answer();

@@ -5,7 +5,7 @@ import {
 } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { RPC_RULES, type RpcKind, type PlacedRpc } from '../../io/messages/peer-rpcs.js';
-import type { ReadCall, ReplicaFailure } from '../../io/messages/peer.js';
+import type { ApplyCall, PrepareCall, ReadCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { refused } from '../failure.js';
 import type { ListStore } from './list-store.js';
 
@@ -54,7 +54,7 @@ export class PlacementGate {
   }
 
   /** Checks the list again: a new one may have come while the call waited for its commit. */
-  recheck(call: Pick<ReadCall, 'keyHash' | 'placementVersion'>): ReplicaFailure | undefined {
+  recheck(call: ApplyCall | PrepareCall): ReplicaFailure | undefined {
     return this.checkCall(call, 'fill');
   }
 

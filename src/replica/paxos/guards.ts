@@ -13,18 +13,20 @@ export type FindRecord = (key: Uint8Array, keyHash: number) => Uint8Array | unde
 export interface GuardParts {
   readonly horizons: HorizonTable;
   readonly promises: PromisedBallots;
-  /** Why a call that has waited in the queue is refused now: the member list has changed. */
-  readonly recheck: (
+  /** Why the replica would refuse a write of the key: it does not hold it by that member list. */
+  readonly checkHeld: (
     call: Pick<KeyCall, 'keyHash' | 'placementVersion'>,
   ) => ReplicaFailure | undefined;
 }
 
 /** Checks the guards of accepts that this replica receives. core/paxos/guard.ts explains them. */
 export class Guards {
+  /** Whether a guard has held for a record that is not known to be on disk yet. */
+  isAnyUnsynced = false;
   /** By partition: a guard that names a lower commit counter has expired. */
   readonly #validFrom: Float64Array;
 
-  /** `commitCounter` is the counter at the start, which is above those of earlier processes. */
+  /** `commitCounter` is the counter at the start, which is above all that the folder has had. */
   constructor(
     private readonly parts: GuardParts,
     commitCounter: number,
@@ -52,6 +54,7 @@ export class Guards {
       guard.decisionKey === undefined
         ? this.#completesPromises(call, guard, holds)
         : this.#completesDecision(call, guard, guard.decisionKey, findRecord);
+    this.isAnyUnsynced ||= isMet;
     if (isMet) return undefined;
     const { record } = call;
     const newest = holds !== undefined && compareRecords(holds, record) > 0 ? holds : record;
@@ -70,11 +73,11 @@ export class Guards {
     key: Uint8Array,
     findRecord: FindRecord,
   ): boolean {
-    const { promises, recheck } = this.parts;
+    const { promises, checkHeld } = this.parts;
     const decision = { key, keyHash: hash32(key), placementVersion };
     const holds = findRecord(key, decision.keyHash);
     if (holds === undefined || !haveSameHeader(holds, guard.base)) return false;
-    const refusal = recheck(decision) ?? promises.checkNotInDoubt(decision);
+    const refusal = checkHeld(decision) ?? promises.checkNotInDoubt(decision);
     return refusal === undefined && this.#isValid(guard, decision.keyHash);
   }
 

@@ -40,14 +40,13 @@ export class PromiseTransfer {
 
   /**
    * The replica that asks may have lost a vote on which a delayed guard relies (core/paxos/guard.ts).
-   * This runs between two batches. Afterwards, every guarded accept that has been sent so far is
-   * either on disk, where that replica will find it, or will be refused.
+   * Afterwards, every guarded accept that has been sent so far is either on disk, where that replica
+   * will find it, or will be refused. This fails if a failed sync may have stored one.
    */
-  #expireGuards(partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
+  async #expireGuards(partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
     const { commit } = this;
-    return failureOf(
-      commit.alone(async () => commit.guards.expire(partitions, commit.commitCounter)),
-    );
+    commit.guards.expire(partitions, commit.commitCounter);
+    return commit.guards.isAnyUnsynced ? failureOf(commit.alone(async () => undefined)) : undefined;
   }
 
   #list({ partitions, after }: RpcRequest<'promises'>): RpcReply<'promises'> {

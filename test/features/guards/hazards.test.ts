@@ -1,13 +1,16 @@
 import { describe, expect, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
 import { GUARDED_ACCEPTS } from '../../../src/core/paxos/guard.js';
-import { decodeRecord, hasIntent } from '../../../src/core/records/record.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { decodeRecord, hasIntent, headerOf } from '../../../src/core/records/record.js';
 import { isDecisionKey } from '../../../src/core/transactions/decision.js';
 import { KNOWS, type NodeAnswer } from '../../../src/io/messages/link.js';
 import type { ApplyAnswer, ApplyCall } from '../../../src/io/messages/peer.js';
+import { PartitionTransfer } from '../../../src/maintenance/members/partition-transfer.js';
 import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
 import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { PlacementGate } from '../../../src/replica/membership/placement-gate.js';
@@ -16,6 +19,7 @@ import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js'
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { termsOf } from '../../sim/wrap.js';
 import { putOf, recordAt, type OperationInput } from '../../unit/coordinator/fixture.js';
+import { applyCall } from '../../unit/replica/fixtures.js';
 import {
   KEY,
   onChangeStage,
@@ -328,7 +332,7 @@ describe.each(['abc', 'aaabbb'])('in the zones %s, which are far apart,', (zones
     }));
 });
 
-test('a replica of an earlier release gets an ordinary accept once another guard has held', () =>
+test('a write succeeds on a replica of an earlier release while the disk of an upgraded one hangs', () =>
   onNodes('abc', async (stage) => {
     const old = stage.machine('n3');
     old.crash(false);
@@ -336,14 +340,86 @@ test('a replica of an earlier release gets an ordinary accept once another guard
     old.start();
     stage.world.network.delay(0, 2, 20);
     await stage.sleep(10_000);
-    const received: string[] = [];
-    around(LocalReplica, 'apply', (apply, [call, slot], { nodeId }) => {
-      received.push(`${nodeId} ${call.guard ? 'guarded' : 'ordinary'}`);
-      apply(call, slot);
-    });
+    const guarded = delaying(({ guard }) => guard !== undefined);
+    stage.machine('n2').disk.hangs = 'writes';
+    expect(await put(stage, 'n1', 'cas', IF_ABSENT)).toMatchObject({ result: ANSWERED.applied });
+    expect(guarded.size).toBe(0);
+  }));
+
+test('a replica whose guard has failed gets the record once another guard has held', () =>
+  onNodes('abc', async (stage) => {
+    await stage.node('n2').replica.ask('promises', ALL_PROMISES, Infinity);
     await put(stage, 'n1', 'cas', IF_ABSENT);
-    await stage.until(() => stage.has('n3'));
-    expect(received).toEqual(['n2 guarded', 'n1 ordinary', 'n3 ordinary']);
+    await stage.sleep(10);
+    expect(['n1', 'n2', 'n3'].map((id) => valueOn(stage, id))).toEqual(['cas', 'cas', 'cas']);
+  }));
+
+test('a retry gets its first answer, although the replica of its coordinator cannot know it', () =>
+  onNodes('abc', async (stage) => {
+    withoutSettling();
+    const { wallMs } = stage;
+    await stage.sleep(5);
+    await stage.store(['n1'], 'key', 'on a minority');
+    stage.world.network.delay(1, 0, 30);
+    await stage.sleep(3_000);
+    let isBehind = true;
+    delaying((_, id) => isBehind && id === 'n1');
+    const first = await put(stage, 'n2', 'cas', { ...IF_ABSENT, wallMs });
+    await stage.sleep(100);
+    isBehind = false;
+    const retry = await put(stage, 'n1', 'cas', { ...IF_ABSENT, wallMs });
+    expect([first.result, retry.result]).toEqual([ANSWERED.applied, ANSWERED.applied]);
+  }));
+
+test('a replica does not count its copy of a decision whose partition it does not hold yet', () =>
+  onNodes('abc', async (stage) => {
+    const decisionKey = Buffer.from('decision');
+    const arriving = partitionOf(hash32(decisionKey));
+    around(
+      PartitionTransfer,
+      'isFilled',
+      (isFilled, [one]) => one.partition !== arriving && isFilled(one),
+    );
+    await stage.begin(replacing('n2', 'n4'));
+    await stage.until(() => stage.serves('n4'));
+    const { replica } = stage.node('n4');
+    const version = { wallMs: stage.wallMs, logical: 0, writerHi: 7, writerLo: 7 };
+    const decision = recordAt('decision', 'commit', 0, { version });
+    const terms = { placementVersion: replica.list.layout.placement.version };
+    const copy = applyCall(decisionKey, decision, { ...terms, source: 'copy' });
+    replica.whileRebuilding.apply(copy, 0);
+    await stage.until(() => copy.answers[0]?.kind === 'applied');
+
+    const value = applyCall(KEY, recordAt('key', 'new', 0, { version }), {
+      ...terms,
+      source: 'accept',
+    });
+    const { commitCounter: seenCommit } = replica;
+    const guard = { decisionKey, base: headerOf(decision), horizon: NO_BYTES, seenCommit };
+    expect(await deliver(stage, 'n4', { ...value, guard })).toMatchObject({ kind: 'refused' });
+    expect(await deliver(stage, 'n4', value)).toMatchObject({ kind: 'applied' });
+  }));
+
+test('a near replica that is not the coordinator gets its lost promise back', () =>
+  onNodes('aaabbb', async (stage) => {
+    withoutSettling();
+    setZonesApart(stage);
+    await stage.sleep(20_000);
+    const delayed = delaying(({ guard }) => guard !== undefined);
+    await put(stage, 'n1', 'cas', IF_ABSENT);
+    expect([...delayed.keys()].sort()).toEqual(['n4', 'n5', 'n6']);
+    const promiseOn = (id: string) => stage.node(id).replica.promises.of(KEY, hash32(KEY));
+    stage.wipe('n2');
+    await stage.until(() => stage.serves('n2'));
+    expect(promiseOn('n2')).toEqual(promiseOn('n1') ?? 'a promise');
+  }));
+
+test('a replica whose disk hangs lists its promises, unless it is writing a guarded accept', () =>
+  onNodes('abc', async (stage) => {
+    stage.machine('n2').disk.hangs = 'writes';
+    await put(stage, 'n1', 'plain');
+    const listing = await stage.node('n2').replica.ask('promises', ALL_PROMISES, Infinity);
+    expect(listing).toMatchObject({ kind: 'reply' });
   }));
 
 test('a lock that expired before all nodes restarted is taken at the first attempt', () =>

@@ -149,7 +149,7 @@ const CASES: readonly Case[] = [
     defect: 'a transaction commits before all its intents are chosen',
     law: 'serializable',
     plant: () =>
-      around(Round, 'onApplied', (on, [slot, answer], { record }) =>
+      around(Round, 'count', (on, [slot, answer], { record }) =>
         on(slot, hasIntent(record) ? { kind: 'applied' } : answer),
       ),
     async scene(play) {

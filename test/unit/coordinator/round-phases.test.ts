@@ -233,7 +233,12 @@ describe('under a floor that a wrong clock has set ahead', () => {
     ['is let in if it is fresh', true, [], undefined],
     ['is refused if it is not', false, [], 'REFUSED'],
     ['is let in again after it was preempted there', true, [ahead], undefined],
-    ['is refused if it was proposed before that floor', true, [OLD], 'REFUSED'],
+    [
+      'is let in if no replica has stored its proposal from before that floor',
+      true,
+      [OLD],
+      undefined,
+    ],
   ])('a put %s', async (_, fresh, foundBefore, code) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const put = cluster.put('v', { fresh });
@@ -245,6 +250,18 @@ describe('under a floor that a wrong clock has set ahead', () => {
     cluster.held = ahead;
     await cluster.serve();
     expect(put.answers).toMatchObject([{ code }]);
+  });
+
+  test('a put is refused if a replica has stored its proposal from before that floor', async () => {
+    const cluster = await ScriptedCluster.start({ replicas: 3 });
+    const put = cluster.put('v', { fresh: true });
+    await cluster.answer({ kind: 'promised', record: OLD }, 'n1', 'n2');
+    await cluster.answer(APPLIED, 'n1');
+    await cluster.answer(preempted(5_001), 'n2', 'n3');
+    await cluster.nextCalls();
+    cluster.held = ahead;
+    await cluster.serve();
+    expect(put.answers).toMatchObject([{ code: 'REFUSED', outcome: 'unknown' }]);
   });
 
   test.each([

@@ -168,13 +168,11 @@ describe('a replica that has lost its data', () => {
     const copy = await applyOne(forgot, KEY, recordOf(KEY, 5), { source: 'copy' });
     expect(copy).toEqual({ kind: 'applied' });
     const partitions = new Uint8Array(32).fill(0xff);
-    const listing = source.replica.ask(
+    const told = await source.replica.ask(
       'promises',
       { partitions, after: bytes('a'), placementVersion: 1 },
       Number.POSITIVE_INFINITY,
     );
-    await source.time.runReady();
-    const told = await listing;
     if (told.kind !== 'reply') throw new Error(told.message);
     expect(told.keys.map((key) => Buffer.from(key).toString())).toEqual(['b', 'c']);
     const adopted = promiseTransfer.adopt(
