@@ -19,6 +19,7 @@ import { ClusterMap } from './routing/cluster-map.js';
 import { LaggingNodes } from './routing/lagging-nodes.js';
 import { Hedging } from './requests/hedging.js';
 import { LeaseTurns } from './locks/lease-turns.js';
+import { OldestFirstQueue } from '../core/load/oldest-first-queue.js';
 import { COMMIT_WINDOW, LONG_SILENCE_MS } from '../core/load/tuning.js';
 import { KeyWindows, Window, type Permit } from '../core/load/window.js';
 import { HEARTBEAT_MS, LOCK_WINDOW, PING_INTERVAL_MS, RETRY_BACKOFF } from './tuning.js';
@@ -60,7 +61,7 @@ export class Connection {
   readonly leaseTurns = new LeaseTurns();
   readonly leaseLines = new KeyWindows<string>(LOCK_WINDOW);
   /** A commit costs as much as thirty puts. A full `window` of them would outlast their timeouts. */
-  readonly commits = new Window(COMMIT_WINDOW);
+  readonly commits = new Window(COMMIT_WINDOW, OldestFirstQueue);
   readonly watchLinks: WatchLinks;
   readonly timers: Timers;
   readonly sleepClock: SleepClock;

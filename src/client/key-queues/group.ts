@@ -215,11 +215,14 @@ export class Group<T = unknown, R = unknown> {
       .then(() => void this.retry.nextTimeoutMs());
   }
 
-  /** Does `work` when the connection has room for another commit. */
+  /**
+   * Does `work` when the connection has room for another commit. The group waits in the position of
+   * its oldest call, so that neither the wait for its keys nor a conflict sends it to the back.
+   */
   async #asCommit(work: () => Promise<void>): Promise<void> {
     const { connection, deadlineMs } = this.retry;
-    const permit = (this.#permit = new Permit(connection.nowMs(), deadlineMs));
-    connection.commits.enter(permit, permit.arrivedMs);
+    const permit = (this.#permit = new Permit(this.first.arrivedMs, deadlineMs));
+    connection.commits.enter(permit, connection.nowMs());
     if (permit.state === 'waiting')
       await connection.waitFor(permit, deadlineMs, this.#cancelled.signal);
     if (permit.state === 'outside') return this.calls.forEach((call) => call.refuse());

@@ -1,6 +1,7 @@
 import { latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { AimdWindow } from '../../core/load/aimd-window.js';
+import { OldestFirstQueue } from '../../core/load/oldest-first-queue.js';
 import {
   LONG_SILENCE_MS,
   COMMIT_WINDOW,
@@ -18,9 +19,10 @@ import type { StepwiseRequest } from './stepwise-request.js';
  * Limits which commits of one coordinator run at the same time. Safety does not depend on it.
  *
  * A commit first waits for its keys. Commits that share a key abort each other, so queueing them
- * leaves at most one competitor per node. Keys are acquired in sorted order to avoid deadlocks.
+ * leaves at most one competitor per node. It enters the queues of all its keys at once, so no later
+ * commit takes one of them first, and commits never wait for each other in a circle.
  *
- * It then waits for a permit to run. A commit that takes over a second can be aborted by the next
+ * It then waits for a permit to run, which goes to the commit that arrived first. A commit that takes over a second can be aborted by the next
  * one on its keys, so a slow node that ran too many at once would finish few of them. The limit
  * therefore starts small, grows with each commit that finishes in time, and halves when one does
  * not. A commit that waits for unresponsive replicas uses no CPU, so it returns its permit early.
@@ -29,7 +31,7 @@ export class CommitQueue {
   readonly #keys = new KeyWindows<string>({ calls: 1, bytes: Infinity });
   readonly #limit = new AimdWindow(FIRST_COMMITS, COMMIT_WINDOW.calls);
   readonly #size = { ...COMMIT_WINDOW, calls: FIRST_COMMITS };
-  readonly #running = new Window(this.#size);
+  readonly #running = new Window(this.#size, OldestFirstQueue);
 
   constructor(private readonly context: Context) {}
 
@@ -39,7 +41,7 @@ export class CommitQueue {
     commit: () => Promise<T>,
   ): Promise<T> {
     const { clock, timers } = this.context;
-    const names = parts.map(({ key }) => latin1Of(key)).sort();
+    const names = parts.map(({ key }) => latin1Of(key));
     const arrivedMs = clock.monotonicMs();
     const permits = names.map(() => new Permit(arrivedMs, request.deadlineMs));
     const place = new Permit(arrivedMs, request.deadlineMs);
@@ -54,13 +56,10 @@ export class CommitQueue {
     };
     let cancelHold;
     try {
-      for (const [at, permit] of [...permits, place].entries()) {
-        if (permit === place) this.#running.enter(permit, clock.monotonicMs());
-        else this.#keys.enter(names[at] as string, permit, clock.monotonicMs());
-        if (permit.state === 'waiting')
-          await new Promise<void>((resolve) => (permit.onDecided = request.onEnd = resolve));
-        if (permit.state !== 'running' || !request.isInFlight) throw this.#reportOverload(request);
-      }
+      permits.forEach((permit, at) => this.#keys.enter(names[at] as string, permit, arrivedMs));
+      while (this.#mustWait(request, permits)) await nextChange(request, permits);
+      this.#running.enter(place, clock.monotonicMs());
+      while (this.#mustWait(request, [place])) await nextChange(request, [place]);
       const beganMs = clock.monotonicMs();
       const giveUp = (): void => {
         if (place.state === 'running') this.#limit.cut(beganMs, clock.monotonicMs());
@@ -84,6 +83,13 @@ export class CommitQueue {
     }
   }
 
+  /** Whether any of the permits is still waiting. Throws if one was refused, or the request has ended. */
+  #mustWait(request: StepwiseRequest, permits: readonly Permit[]): boolean {
+    if (!request.isInFlight || permits.some(({ state }) => state === 'outside'))
+      throw this.#reportOverload(request);
+    return permits.some(({ state }) => state === 'waiting');
+  }
+
   /**
    * Whether some key has no responsive majority. False if all peers are silent: the cause may then be
    * this node, and no other commit would do better.
@@ -105,4 +111,12 @@ export class CommitQueue {
       'more transactions keep coming than end, on its keys or on this node',
     );
   }
+}
+
+/** Resolves when one of the permits is granted or refused, or the request ends. */
+function nextChange(request: StepwiseRequest, permits: readonly Permit[]): Promise<void> {
+  return new Promise((resolve) => {
+    request.onEnd = resolve;
+    for (const permit of permits) permit.onDecided = resolve;
+  });
 }

@@ -10,19 +10,14 @@ export interface Waiter {
 }
 
 /**
- * Calls that wait, first come, first served.
+ * Calls that wait. A subclass keeps them in order.
  *
  * If more arrive than end, a plain queue grows until each call spends its whole timeout in it, and
  * none succeeds. But calls differ too much to predict the wait. So a queue is overloaded only when
  * it has seen more arrive than end, slice after slice. It then refuses those that have waited for a
  * share of their timeout, until a slice has neither growth nor a refusal.
  */
-export class WaitQueue<T extends Waiter> {
-  #first: T | undefined;
-  /** The calls behind the first. Most queues of keys never have any, and so need no Set. */
-  #behind: Set<T> | undefined;
-  /** A new iterator would pass all deleted entries again, for each call of a long queue. */
-  #next: Iterator<T, undefined> | undefined;
+export abstract class SheddingQueue<T extends Waiter> {
   #sliceStartMs: number;
   #arrived = 0;
   #served = 0;
@@ -33,31 +28,14 @@ export class WaitQueue<T extends Waiter> {
     this.#sliceStartMs = nowMs;
   }
 
-  get size(): number {
-    return this.#first === undefined ? 0 : 1 + (this.#behind?.size ?? 0);
-  }
+  abstract get size(): number;
+  abstract get first(): T | undefined;
+  /** Must call {@link countArrival}. */
+  abstract add(call: T): void;
+  abstract delete(call: T): boolean;
 
-  get first(): T | undefined {
-    return this.#first;
-  }
-
-  *values(): IterableIterator<T, undefined> {
-    if (this.#first !== undefined) yield this.#first;
-    if (this.#behind !== undefined) yield* this.#behind;
-  }
-
-  add(call: T): void {
-    if (this.#first === undefined) this.#first = call;
-    else (this.#behind ??= new Set()).add(call);
+  protected countArrival(): void {
     this.#arrived++;
-  }
-
-  delete(call: T): boolean {
-    const behind = this.#behind;
-    if (call !== this.#first) return behind?.delete(call) ?? false;
-    this.#first = behind?.size ? (this.#next ??= behind.values()).next().value : undefined;
-    if (this.#first !== undefined) behind?.delete(this.#first);
-    return true;
   }
 
   /**
@@ -84,6 +62,42 @@ export class WaitQueue<T extends Waiter> {
       this.#hasRefused = true;
       call.refuse();
     }
+  }
+}
+
+/** Serves calls in the order in which they were added. */
+export class WaitQueue<T extends Waiter> extends SheddingQueue<T> {
+  #first: T | undefined;
+  /** The calls behind the first. Most queues of keys never have any, and so need no Set. */
+  #behind: Set<T> | undefined;
+  /** A new iterator would pass all deleted entries again, for each call of a long queue. */
+  #next: Iterator<T, undefined> | undefined;
+
+  get size(): number {
+    return this.#first === undefined ? 0 : 1 + (this.#behind?.size ?? 0);
+  }
+
+  get first(): T | undefined {
+    return this.#first;
+  }
+
+  *values(): IterableIterator<T, undefined> {
+    if (this.#first !== undefined) yield this.#first;
+    if (this.#behind !== undefined) yield* this.#behind;
+  }
+
+  add(call: T): void {
+    if (this.#first === undefined) this.#first = call;
+    else (this.#behind ??= new Set()).add(call);
+    this.countArrival();
+  }
+
+  delete(call: T): boolean {
+    const behind = this.#behind;
+    if (call !== this.#first) return behind?.delete(call) ?? false;
+    this.#first = behind?.size ? (this.#next ??= behind.values()).next().value : undefined;
+    if (this.#first !== undefined) behind?.delete(this.#first);
+    return true;
   }
 }
 

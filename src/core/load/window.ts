@@ -1,4 +1,4 @@
-import { WaitQueue, type Waiter } from './wait-queue.js';
+import { WaitQueue, type SheddingQueue, type Waiter } from './wait-queue.js';
 
 /** A call as a {@link Window} sees it. It holds its own state, so that it needs no second object. */
 export interface Ticket extends Waiter {
@@ -12,15 +12,18 @@ export interface WindowSize {
   readonly bytes: number;
 }
 
-/** Runs a fixed number of calls at a time. The others wait in a {@link WaitQueue}. */
+/** Runs a fixed number of calls at a time. The others wait in a queue of the class `Queue`. */
 export class Window {
   running = 0;
   #bytes = 0;
   /** Only while calls wait. So the next backlog is judged anew. */
-  #queue: WaitQueue<Ticket> | undefined;
+  #queue: SheddingQueue<Ticket> | undefined;
   #isStarting = false;
 
-  constructor(private readonly size: WindowSize) {}
+  constructor(
+    private readonly size: WindowSize,
+    private readonly Queue: new (nowMs: number) => SheddingQueue<Ticket> = WaitQueue,
+  ) {}
 
   get waiting(): number {
     return this.#queue?.size ?? 0;
@@ -29,7 +32,7 @@ export class Window {
   enter(ticket: Ticket, nowMs: number): void {
     if (this.#queue === undefined && this.#hasRoom) return this.admit(ticket, nowMs);
     ticket.state = 'waiting';
-    (this.#queue ??= new WaitQueue(nowMs)).add(ticket);
+    (this.#queue ??= new this.Queue(nowMs)).add(ticket);
   }
 
   /** Starts a call at once, even if the window is full. */
@@ -57,7 +60,7 @@ export class Window {
     return this.running < this.size.calls && this.#bytes < this.size.bytes;
   }
 
-  #startWaiting(queue: WaitQueue<Ticket>, nowMs: number): void {
+  #startWaiting(queue: SheddingQueue<Ticket>, nowMs: number): void {
     this.#isStarting = true;
     for (;;) {
       queue.refuseLate(nowMs);

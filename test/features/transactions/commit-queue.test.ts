@@ -4,6 +4,7 @@ import { DEFAULT_IN_FLIGHT, InFlight } from '../../../src/coordinator/in-flight.
 import { CommitQueue } from '../../../src/coordinator/transactions/commit-queue.js';
 import { StepwiseRequest } from '../../../src/coordinator/transactions/stepwise-request.js';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
+import { FIRST_COMMITS } from '../../../src/core/load/tuning.js';
 import type { Part } from '../../../src/core/transactions/transaction.js';
 import { SUCCEEDED } from '../../../src/io/messages/link.js';
 import { sleep } from '../../../src/io/ports/timers.js';
@@ -47,6 +48,25 @@ async function beginnings(timeoutMs: number, ...commits: [keys: string, takesMs:
 test('commits that share a key take turns, and others do not wait', async () => {
   const began = await beginnings(5_000, ['a b', 10], ['b c', 10], ['d', 10], ['b', 10]);
   expect(began).toEqual([0, 10, 0, 20]);
+});
+
+test('a later commit does not take a key from one that waits for another key', async () => {
+  const began = await beginnings(5_000, ['a', 10], ['a b', 10], ['b', 500]);
+  expect(began).toEqual([0, 10, 20]);
+});
+
+test('a commit that has waited for a key gets a permit before those that came later', async () => {
+  const { time, offer } = createQueue(5_000);
+  const begun: string[] = [];
+  const begin = (keys: string, takesMs: number) =>
+    offer(keys, () => (begun.push(keys), sleep(time.timers, takesMs)));
+  begin('a', 10);
+  begin('a b', 10);
+  await time.advance(1);
+  for (let n = 0; n < 100; n++) begin(`${n}`, 20);
+  await time.advance(500);
+  // The first commit has freed its own permit and added one before it releases its key.
+  expect(begun.indexOf('a b')).toBe(FIRST_COMMITS + 2);
 });
 
 test('a commit that is stuck holds up the next one for a second', async () => {

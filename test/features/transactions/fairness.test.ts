@@ -1,0 +1,47 @@
+import { describe, expect, test } from 'vitest';
+import { COMMIT_WINDOW } from '../../../src/core/load/tuning.js';
+import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
+import type { Kv } from '../../../src/index.js';
+import { SUCCEEDED, type NodeAnswer } from '../../../src/io/messages/link.js';
+import { upTo } from '../../support/shared-store.js';
+import { FakeCluster } from '../../unit/client/fake-cluster.js';
+
+function commit(kv: Kv<string>, ...keys: string[]) {
+  return keys.reduce((tx, key) => tx.put(key, 'v'), kv.transaction()).commit();
+}
+
+describe('a transaction keeps its position among the commits of its connection', () => {
+  const APPLIED = { ...SUCCEEDED, result: ANSWERED.applied, version: encodeVersion(ZERO_VERSION) };
+  const ABORTED = { ...SUCCEEDED, result: ANSWERED.never };
+
+  /**
+   * Begins `early`, and then a backlog of other transactions. The node ends one commit every 10 ms,
+   * the first with `response`. Returns the first keys of the commits that are sent meanwhile.
+   */
+  async function sentAfter(early: string[][], response: NodeAnswer): Promise<string[]> {
+    const cluster = new FakeCluster(1, 1);
+    const kv = await cluster.connect();
+    const node = cluster.node('n1');
+    const delayed = (n: number) => ({ kind: 'serve', delayMs: 20 + 10 * n }) as const;
+    node.script = upTo(4).map(delayed);
+    node.behaviour = delayed(100);
+    let responses = 0;
+    cluster.carryOut = () => (responses++ === 0 ? response : APPLIED);
+    for (const keys of early) void commit(kv, ...keys);
+    await cluster.time.advance(1);
+    for (const n of upTo(COMMIT_WINDOW.calls + 10)) void commit(kv, `later/${n}`);
+    await cluster.time.advance(60);
+    return cluster.sent.slice(COMMIT_WINDOW.calls).map(({ key }) => key);
+  }
+
+  test('while it waits for a key', async () => {
+    const sent = await sentAfter([['a'], ['b', 'a']], APPLIED);
+    expect(sent).toEqual(['later/255', 'b', 'later/256', 'later/257']);
+  });
+
+  test('when it is aborted and starts again', async () => {
+    const sent = await sentAfter([['a']], ABORTED);
+    expect(sent).toEqual(['later/255', 'a', 'later/256', 'later/257']);
+  });
+});

@@ -1,0 +1,29 @@
+import fc from 'fast-check';
+import { expect, test } from 'vitest';
+import { OldestFirstQueue } from '../../../src/core/load/oldest-first-queue.js';
+import type { Waiter } from '../../../src/core/load/wait-queue.js';
+
+const SEED = 20_260_101;
+
+test('the first call is the oldest, and of equally old ones the first that was added', () => {
+  const step = fc.record({ arrivedMs: fc.nat(20), deletes: fc.option(fc.nat(), { freq: 2 }) });
+  const property = fc.property(fc.array(step, { maxLength: 60, size: 'max' }), (steps) => {
+    const queue = new OldestFirstQueue<Waiter>(0);
+    const sorted: Waiter[] = [];
+    const remove = (at: number): void => {
+      const [call] = sorted.splice(at, 1) as [Waiter];
+      expect([queue.delete(call), queue.delete(call)]).toEqual([true, false]);
+    };
+    for (const { arrivedMs, deletes } of steps) {
+      const call = { arrivedMs, deadlineMs: Infinity, refuse() {} };
+      queue.add(call);
+      sorted.push(call);
+      sorted.sort((a, b) => a.arrivedMs - b.arrivedMs);
+      if (deletes !== null) remove(deletes % sorted.length);
+      expect(queue.first).toBe(sorted[0]);
+    }
+    for (; queue.size > 0; remove(0)) expect(queue.first).toBe(sorted[0]);
+    expect(sorted).toEqual([]);
+  });
+  fc.assert(property, { seed: SEED, numRuns: 30 });
+});
