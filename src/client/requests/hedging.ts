@@ -1,5 +1,5 @@
 import type { RetryBudget } from '../../core/load/retry-budget.js';
-import { LONG_SILENCE_MS, MIN_SILENCE_MS } from '../../core/load/tuning.js';
+import { LONG_SILENCE_MS, MIN_SILENCE_MS, WAITING_SHARE } from '../../core/load/tuning.js';
 import type { CallClass } from '../routing/call-class.js';
 import type { ClusterMap } from '../routing/cluster-map.js';
 import { probeOptionsFor, type LaggingNodes } from '../routing/lagging-nodes.js';
@@ -11,6 +11,7 @@ import { REQUEST_HOLD_MS, SILENCE_MS, SWEEP_MS } from '../tuning.js';
 export interface HedgedRequest extends RouteRequest {
   readonly key: Uint8Array;
   readonly callClass: CallClass;
+  readonly deadlineMs: number;
 }
 
 /**
@@ -59,10 +60,13 @@ export class Hedging {
     const { callClass } = request;
     if (node.link.isTransferring === true) node.transferredAtMs = nowMs;
     const heardMs = heardAtMs(node, callClass, sentAtMs);
-    if (nowMs - heardMs < probeAfterMs(node, callClass)) return undefined;
+    const silentAtMs = heardMs + probeAfterMs(node, callClass);
+    if (nowMs < silentAtMs) return undefined;
     // A second coordinator preempts the rounds of the first, so a moment's delay is no reason for one.
     const leastMs = isRound(callClass) ? SILENCE_MS.linear : MIN_SILENCE_MS;
     this.lagging.suspect(node, request.key, leastMs, probeOptionsFor(request.options));
+    const maxWaitMs = WAITING_SHARE * (request.deadlineMs - sentAtMs);
+    if (callClass === 'commit' && isOnlyBusy(node, silentAtMs, maxWaitMs, nowMs)) return undefined;
     const mayBeLost =
       nowMs - heardMs >= node.times[callClass].silenceMs(LONG_SILENCE_MS) &&
       node.answeredProbeAtMs > sentAtMs &&
@@ -83,6 +87,17 @@ export class Hedging {
 
 function isRound(callClass: CallClass): callClass is 'linear' | 'commit' {
   return callClass === 'linear' || callClass === 'commit';
+}
+
+/**
+ * Whether the node serves probes in less time than a commit takes there: its usual time, or the time
+ * that the node was silent and still served them. A busy node often lags by that little. Its commits
+ * are then only queued, and a hedge could abort them.
+ */
+function isOnlyBusy(node: NodeState, silentAtMs: number, maxMs: number, nowMs: number): boolean {
+  const { unservedSinceMs, times } = node;
+  const commitMs = Math.max(times.commit.typicalMs, unservedSinceMs - silentAtMs);
+  return nowMs - unservedSinceMs < Math.min(commitMs, maxMs);
 }
 
 function heardAtMs(node: NodeState, callClass: CallClass, sentAtMs: number): number {

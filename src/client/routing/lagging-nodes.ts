@@ -79,7 +79,7 @@ export class LaggingNodes {
     // without asking its peers, and would seem well. The same goes for the key after a reserved one.
     const mayReadNext = key.length < connection.limits.maxKeyBytes && !isReserved(key);
     const probed = mayReadNext ? keyAfter(key) : key;
-    const readKey: Probe = (one) => read(one, probed, options);
+    const readKey: Probe = (one) => read(one, probed, options, connection.nowMs());
     if (mayProbe) void this.#probeUntilWell(node, readKey, leastMs);
     if (mayLook) void this.#lookUnless(this.#isServed(node, readKey));
   }
@@ -229,16 +229,25 @@ async function ping({ link }: NodeState): Promise<boolean> {
 }
 
 /** A refusal is no answer: a node refuses at once, without asking its peers. */
-function read({ link }: NodeState, key: Uint8Array, options: CallOptions): Promise<boolean> {
+function read(
+  node: NodeState,
+  key: Uint8Array,
+  options: CallOptions,
+  nowMs: number,
+): Promise<boolean> {
+  node.unservedSinceMs = Math.min(node.unservedSinceMs, nowMs);
   return new Promise((resolve) => {
-    link.send({
+    node.link.send({
       kind: 'get',
       key,
       record: NO_BYTES,
       options,
       fresh: false,
       timeoutMs: PROBE_BACKOFF.maxMs,
-      onAnswer: ({ code }) => resolve(code === undefined),
+      onAnswer({ code }) {
+        if (code === undefined) node.unservedSinceMs = Infinity;
+        resolve(code === undefined);
+      },
     });
   });
 }

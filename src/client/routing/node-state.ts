@@ -33,6 +33,8 @@ export class NodeState {
   probedAtMs = -Infinity;
   /** When the last probe was sent that it has answered. */
   answeredProbeAtMs = -Infinity;
+  /** Since when it has been sent the reads of probes and has served none; Infinity if it has. */
+  unservedSinceMs = Infinity;
   /** When the last ping was sent that it has answered. */
   answeredPingAtMs = 0;
   /** When the node was last pinged because calls wait for it. */

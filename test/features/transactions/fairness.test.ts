@@ -4,11 +4,16 @@ import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import type { Kv } from '../../../src/index.js';
 import { SUCCEEDED, type NodeAnswer } from '../../../src/io/messages/link.js';
+import { onStage, type Stage } from '../../sim/stage.js';
 import { upTo } from '../../support/shared-store.js';
-import { FakeCluster } from '../../unit/client/fake-cluster.js';
+import { FakeCluster, type Behaviour } from '../../unit/client/fake-cluster.js';
 
 function commit(kv: Kv<string>, ...keys: string[]) {
   return keys.reduce((tx, key) => tx.put(key, 'v'), kv.transaction()).commit();
+}
+
+function delayed(n: number): Behaviour {
+  return { kind: 'serve', delayMs: 20 + 10 * n };
 }
 
 describe('a transaction keeps its position among the commits of its connection', () => {
@@ -23,7 +28,6 @@ describe('a transaction keeps its position among the commits of its connection',
     const cluster = new FakeCluster(1, 1);
     const kv = await cluster.connect();
     const node = cluster.node('n1');
-    const delayed = (n: number) => ({ kind: 'serve', delayMs: 20 + 10 * n }) as const;
     node.script = upTo(4).map(delayed);
     node.behaviour = delayed(100);
     let responses = 0;
@@ -44,4 +48,41 @@ describe('a transaction keeps its position among the commits of its connection',
     const sent = await sentAfter([['a']], ABORTED);
     expect(sent).toEqual(['later/255', 'a', 'later/256', 'later/257']);
   });
+});
+
+/** Plays a scene on three nodes with a round trip of 500 ms between them. */
+function play(scene: (kv: Kv<string>, stage: Stage) => Promise<void>): Promise<void> {
+  return onStage(3, {}, async (stage) => {
+    const kv = await stage.connect();
+    for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 250);
+    await scene(kv, stage);
+  });
+}
+
+describe('when commits are slow', () => {
+  const CLIENT = 3;
+
+  test.each([
+    { name: 'the first commit', earlierCommits: 0 },
+    { name: 'a later commit', earlierCommits: 1 },
+  ])('$name is not hedged if its node begins to lag by 150 ms', ({ earlierCommits }) =>
+    play(async (kv, stage) => {
+      if (earlierCommits > 0) await commit(kv, 'earlier');
+      const committing = commit(kv, 'a', 'b');
+      await stage.sleep(earlierCommits > 0 ? 10 : 1_000);
+      stage.world.network.delay(CLIENT, 0, 150);
+      await stage.until(() => kv.cluster().members.some(({ lagging }) => lagging));
+      expect(await committing).toMatchObject({ committed: true });
+      expect(kv.cluster().hedgedRequests).toBe(0);
+    }),
+  );
+
+  test('it is hedged in time if its node stops responding', () =>
+    play(async (kv, stage) => {
+      await commit(kv, 'earlier');
+      stage.world.network.cut(CLIENT, 0);
+      const committing = commit(kv, 'a', 'b');
+      expect(await stage.until(() => kv.cluster().hedgedRequests > 0)).toBeLessThan(2_500);
+      expect(await committing).toMatchObject({ committed: true });
+    }));
 });
