@@ -270,6 +270,24 @@ func operation(r request, caller int, kv clientv3.KV, dice *rand.Rand) func(cont
 		return func(ctx context.Context) error { return both[dice.Intn(2)](ctx) }
 	case "cas":
 		return swapping(kv, key(caller), func(string) string { return value(dice, r.ValueBytes) })
+	case "get-and-cas":
+		return func(ctx context.Context) error {
+			name := key(dice.Intn(r.Keys))
+			if _, err := kv.Get(ctx, name); err != nil {
+				return err
+			}
+			// The key is almost always new, so the first comparison succeeds.
+			return swapping(kv, name, func(string) string { return value(dice, r.ValueBytes) })(ctx)
+		}
+	case "put-and-get":
+		return func(ctx context.Context) error {
+			name := key(dice.Intn(r.Keys))
+			_, err := kv.Put(ctx, name, value(dice, r.ValueBytes))
+			if err == nil {
+				_, err = kv.Get(ctx, name)
+			}
+			return err
+		}
 	case "increment":
 		return swapping(kv, "hot", func(last string) string {
 			count, _ := strconv.Atoi(last)

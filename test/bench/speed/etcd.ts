@@ -26,10 +26,12 @@ export function etcdVersion(): string | undefined {
   return status === 0 ? /etcd Version: (\S+)/.exec(stdout)?.[1] : undefined;
 }
 
-/** One caller, who repeats an operation on one key until it succeeds, and then begins the next. */
+/** One caller, who repeats an operation until it succeeds, and then begins the next. */
 export interface Steady {
   /** A get is linearizable. It needs a put before it. */
-  readonly operation: 'put' | 'get';
+  readonly operation: 'put' | 'get' | 'cas' | 'transaction' | 'get-and-cas' | 'put-and-get';
+  /** How many keys it draws from. Default: 1. */
+  readonly keys?: number;
   readonly durationMs: number;
   /** The deadline of one attempt. etcd's client has none of its own, and would wait for ever. */
   readonly attemptMs: number;
@@ -53,6 +55,8 @@ export class EtcdCluster implements Store {
     private readonly processes: Processes,
     private readonly folder: string,
     private readonly urls: readonly string[],
+    /** Where the other nodes reach each node. */
+    private readonly peerUrls: readonly string[],
     private readonly flags: Readonly<Record<string, string>>,
   ) {
     this.#driver = processes.launch('the driver of etcd', build(folder), urls.slice(0, 3), {
@@ -63,14 +67,21 @@ export class EtcdCluster implements Store {
     this.#answers = createInterface(this.#driver.child.stdout as NodeJS.ReadableStream);
   }
 
-  /** `flags` are further flags of etcd, without the dashes. */
+  /**
+   * `flags` are further flags of etcd, without the dashes. `proxyFor` returns the endpoint through
+   * which the other nodes reach a node.
+   */
   static async start(
     processes: Processes,
     flags: Readonly<Record<string, string>> = {},
+    proxyFor = async (endpoint: string): Promise<string> => endpoint,
   ): Promise<EtcdCluster> {
     const urls = (await freePorts(2 * NODES.length)).map((port) => `http://127.0.0.1:${port}`);
     const folder = mkdtempSync(join(processes.folder, 'etcd-'));
-    const cluster = new EtcdCluster(processes, folder, urls, flags);
+    const peerUrls = await Promise.all(
+      urls.slice(NODES.length).map(async (url) => `http://${await proxyFor(new URL(url).host)}`),
+    );
+    const cluster = new EtcdCluster(processes, folder, urls, peerUrls, flags);
     for (const at of NODES) cluster.launch(at);
     await cluster.leader();
     return cluster;
@@ -114,15 +125,14 @@ export class EtcdCluster implements Store {
 
   /** Starts a node, on the data that it had. */
   launch(at: number): void {
-    const peerUrl = (node: number) => this.urls[NODES.length + node];
     const settings = {
       name: `e${at}`,
       'data-dir': join(this.folder, `e${at}`),
       'listen-client-urls': this.urls[at],
       'advertise-client-urls': this.urls[at],
-      'listen-peer-urls': peerUrl(at),
-      'initial-advertise-peer-urls': peerUrl(at),
-      'initial-cluster': NODES.map((node) => `e${node}=${peerUrl(node)}`).join(','),
+      'listen-peer-urls': this.urls[NODES.length + at],
+      'initial-advertise-peer-urls': this.peerUrls[at],
+      'initial-cluster': NODES.map((node) => `e${node}=${this.peerUrls[node]}`).join(','),
       // The largest quota that etcd's manual suggests, and its example of compaction: keep an hour.
       'quota-backend-bytes': 8 * 1024 ** 3,
       'auto-compaction-retention': 1,

@@ -18,6 +18,14 @@ const READY_WITHIN_MS = 120_000;
 
 export interface QuorateOptions {
   readonly size: number;
+  /** Default: 3, or the size if that is smaller. */
+  readonly replication?: number;
+  /** Where the nodes listen. Default: free ports. */
+  readonly endpoints?: readonly string[];
+  /** The zone of each node. Default: a zone for each. */
+  readonly zones?: readonly string[];
+  /** Further options of Node.js, for the node with this index. */
+  readonly nodeOptions?: (at: number) => readonly string[];
   /** A built checkout, whose nodes and SDK are used in place of this build's. */
   readonly checkout?: string;
   /** A folder for the data that outlives the benchmark. The nodes go on with what it holds. */
@@ -56,7 +64,7 @@ export class QuorateCluster {
     options: QuorateOptions,
   ): Promise<QuorateCluster> {
     const folder = options.keptIn ?? join(processes.folder, name);
-    const endpoints = await endpointsFor(options);
+    const endpoints = options.endpoints ?? (await endpointsFor(options));
     const cluster = new QuorateCluster(processes, options, endpoints, folder);
     if (options.secure === true)
       await CaFolder.init(
@@ -117,7 +125,9 @@ export class QuorateCluster {
   }
 
   #members(): string[] {
-    return this.endpoints.map((endpoint, i) => `n${i + 1}=${endpoint}/z${i + 1}`);
+    return this.endpoints.map(
+      (endpoint, i) => `n${i + 1}=${endpoint}/${this.options.zones?.[i] ?? `z${i + 1}`}`,
+    );
   }
 
   #launch(at: number): void {
@@ -129,13 +139,19 @@ export class QuorateCluster {
       cluster: 'speed',
       members: this.#members().join(','),
       ...(secure === true && { identity: this.identityOf(id) }),
-      replication: `${Math.min(3, this.options.size)}`,
+      replication: `${this.options.replication ?? Math.min(3, this.options.size)}`,
       data: join(this.folder, id),
       'log-level': 'error',
     };
     const flags = Object.entries(settings).flatMap(([flag, value]) => [`--${flag}`, value]);
     const program = checkout === undefined ? KVCTL : kvctlOf(checkout);
-    const args = [...(isProfiled ? ['--import', PROFILER] : []), program, 'serve', ...flags];
+    const args = [
+      ...(this.options.nodeOptions?.(at) ?? []),
+      ...(isProfiled ? ['--import', PROFILER] : []),
+      program,
+      'serve',
+      ...flags,
+    ];
     const shell = ['-c', this.options.script ?? 'exec "$@"', 'sh', process.execPath];
     this.#nodes[at] = this.processes.launch(id, 'sh', [...shell, ...args], {
       stdio: ['ignore', 'ignore', 'pipe'],
