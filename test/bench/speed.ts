@@ -108,7 +108,7 @@ async function measure(): Promise<void> {
   for (const stage of stagesOf(flags.keys)) {
     const rows = stage.rows.filter(({ name }) => names.includes(name));
     if (rows.length === 0) continue;
-    const data = { keys: stage.keys, valueBytes: stage.valueBytes };
+    const data = { keys: stage.keys, valueBytes: stage.valueBytes, isJson: stage.isJson === true };
     const own = await startQuorate('Quorate', {
       secure: flags.secure === true,
       profileFolder: flags.profile,

@@ -1,5 +1,6 @@
 import { randomBytes } from 'node:crypto';
 import { Latencies } from '../../../cli/bench/latencies.js';
+import { documentsOf } from './documents.js';
 import type { Data, Seen } from './task.js';
 
 /** So large that no store finds anything to compress among neighbouring values. */
@@ -28,6 +29,13 @@ export function drawRange(share: number): { gte: string; lt: string } {
 export function someValue(bytes: number): Buffer {
   const at = below(POOL.length - bytes);
   return POOL.subarray(at, at + bytes);
+}
+
+/** A value like those that the store holds. */
+export function drawValue({ valueBytes, isJson }: Data): Buffer {
+  if (isJson !== true) return someValue(valueBytes);
+  const documents = documentsOf(valueBytes);
+  return documents[below(documents.length)] as Buffer;
 }
 
 export function mustExist(value: unknown): void {
@@ -62,13 +70,14 @@ export async function runCallers(
 
 /** Puts the keys from number `from` on, with at most 16 MiB in flight. */
 export async function putAll(
-  { keys, valueBytes }: Data,
+  data: Data,
   from: number,
   put: (key: string, value: Buffer) => Promise<unknown>,
 ): Promise<void> {
+  const { keys, valueBytes } = data;
   let next = from;
   const call = async (): Promise<void> => {
-    while (next < keys) await put(keyOf(next++), someValue(valueBytes));
+    while (next < keys) await put(keyOf(next++), drawValue(data));
   };
   await Promise.all(Array.from({ length: Math.min(2_048, 2 ** 24 / valueBytes) }, call));
 }

@@ -32,7 +32,7 @@ const (
 
 // Task and Data of task.ts, and Steady of etcd.ts.
 type request struct {
-	Operation, Level                 string
+	Operation, Level, File           string
 	InFlight, Keys, ValueBytes, From int
 	Connections, RangeKeys           int
 	DurationMs, AttemptMs, PauseMs   float64
@@ -54,6 +54,8 @@ var (
 	endpoints = os.Args[1:]
 	connected = map[string][]*clientv3.Client{}
 	pool      string
+	// If there are any, they are the values. They are equally long, and follow each other directly.
+	documents string
 )
 
 func main() {
@@ -71,6 +73,11 @@ func main() {
 			check(output.Encode(leader()))
 		case "shrink":
 			shrink(r)
+			check(output.Encode(true))
+		case "documents":
+			text, err := os.ReadFile(r.File)
+			check(err)
+			documents = string(text)
 			check(output.Encode(true))
 		case "fill":
 			fill(r)
@@ -97,6 +104,10 @@ func key(number int) string { return keyAt(uint32(number) * 2654435761) }
 func keyAt(position uint32) string { return fmt.Sprintf("key/%08x", position) }
 
 func value(dice *rand.Rand, bytes int) string {
+	if documents != "" {
+		at := dice.Intn(len(documents)/bytes) * bytes
+		return documents[at : at+bytes]
+	}
 	at := dice.Intn(poolBytes - bytes)
 	return pool[at : at+bytes]
 }

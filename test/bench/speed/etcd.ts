@@ -1,11 +1,12 @@
 import { spawnSync } from 'node:child_process';
 import { once } from 'node:events';
-import { existsSync, mkdtempSync, rmSync } from 'node:fs';
+import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { createInterface, type Interface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
 import { eventually } from '../../support/eventually.js';
 import { freePorts } from '../../support/ports.js';
+import { documentsOf } from './documents.js';
 import type { Launched, Processes } from './processes.js';
 import type { Data, Seen, Store, Task } from './task.js';
 
@@ -107,6 +108,11 @@ export class EtcdCluster implements Store {
 
   async load(data: Data, from: number): Promise<void> {
     const through = [await this.leader()];
+    if (data.isJson === true) {
+      const file = join(this.folder, 'documents');
+      writeFileSync(file, Buffer.concat(documentsOf(data.valueBytes)));
+      await this.#ask({ operation: 'documents', file });
+    }
     await this.#ask({ operation: 'fill', ...data, from, inFlight: 16, through });
   }
 

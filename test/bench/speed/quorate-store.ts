@@ -1,5 +1,14 @@
 import { json, type Kv, type Version } from '../../../src/index.js';
-import { below, drawRange, keyOf, mustExist, putAll, runCallers, someValue } from './callers.js';
+import {
+  below,
+  drawRange,
+  drawValue,
+  keyOf,
+  mustExist,
+  putAll,
+  runCallers,
+  someValue,
+} from './callers.js';
 import type { QuorateCluster } from './quorate.js';
 import type { Data, Store, Task } from './task.js';
 
@@ -41,9 +50,10 @@ type Operation = (caller: number) => Promise<unknown>;
 function operationOf(
   kv: Kv<Uint8Array>,
   { operation, rangeKeys = 0 }: Task,
-  { keys, valueBytes }: Data,
+  data: Data,
 ): Operation {
-  const put = () => kv.put(keyOf(below(keys)), someValue(valueBytes));
+  const { keys, valueBytes } = data;
+  const put = () => kv.put(keyOf(below(keys)), drawValue(data));
   const get = () => kv.get(keyOf(below(keys))).then(mustExist);
   if (operation === 'put') return put;
   if (operation === 'get') return get;

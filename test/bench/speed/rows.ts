@@ -42,6 +42,12 @@ export function stagesOf(keys: number): Stage[] {
     valueBytes,
     rows: [{ ...PUT, name, work: `${PUT.work}, ${size}`, inFlight, length: 2 }],
   });
+  const documents = (kib: number): Stage => {
+    const size = `${kib} KiB of JSON`;
+    const stage = large(`put-${kib}k`, size, kib * 1024, 64);
+    const get = { ...GET, name: `get-${kib}k`, work: `${GET.work}, ${size}`, inFlight: 64 };
+    return { ...stage, isJson: true, rows: [get, ...stage.rows] };
+  };
   const rows = [
     row('linearizable-get', 'LINEARIZABLE', 'get'),
     GET,
@@ -95,6 +101,8 @@ export function stagesOf(keys: number): Stage[] {
     { keys: 1, valueBytes: VALUE_BYTES, rows: [ONE_KEY] },
     // Each of the 16 prefixes that are counted has 10,000 keys.
     { keys: 160_000, valueBytes: VALUE_BYTES, rows: ranges },
+    documents(4),
+    documents(16),
     large('put-64k', '64 KiB', 2 ** 16, 64),
     large('put-1m', '1 MiB', 2 ** 20, 16),
   ];

@@ -35,6 +35,8 @@ export interface Task {
 export interface Data {
   readonly keys: number;
   readonly valueBytes: number;
+  /** Whether the values are JSON documents. Default: random bytes. */
+  readonly isJson?: boolean;
 }
 
 /** What the callers saw in one turn. */
