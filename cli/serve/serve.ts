@@ -17,6 +17,7 @@ import { systemClock } from '../../src/io/ports/clock.js';
 import { memoryLimitBytes } from '../../src/io/resources.js';
 import { EventLog } from '../../src/observe/event-log.js';
 import { collectBuffersEarly } from '../../src/io/level/native-garbage.js';
+import { collectYoungBuffers } from '../../src/io/level/young-buffers.js';
 import { KvCommand } from '../kv-command.js';
 
 export function serveCommand(): KvCommand {
@@ -105,6 +106,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
 
 async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
   const { runNode } = loadNode();
+  collectYoungBuffers();
   if (options.memory?.isTight === true) collectBuffersEarly();
   const node = await runNode({ ...options, environment: process.env }, log).catch(cannotListen);
   const { endpoint, clusterName: cluster, clusterId } = node;

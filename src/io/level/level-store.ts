@@ -23,6 +23,7 @@ import { levelBytes } from './set-aside.js';
 import { SnapshotGate } from './snapshot-gate.js';
 import { checkTable, markSuspect } from './table-check.js';
 import { TableMerger } from './table-merger.js';
+import { countStoreBytes } from './young-buffers.js';
 
 /**
  * The larger the write buffer, the less often a large store is rewritten by compactions. A small
@@ -142,7 +143,7 @@ export class LevelStore implements Store {
     prefixes: readonly Uint8Array[],
   ): Promise<(Uint8Array | undefined)[]> {
     try {
-      const values = await readByIterators(this.#database, keys);
+      const values = counted(await readByIterators(this.#database, keys));
       if (values.every((value, at) => value && hasPrefix(value, prefixes[at] as Uint8Array)))
         return values;
     } catch (error) {
@@ -154,7 +155,7 @@ export class LevelStore implements Store {
 
   async #readByGets(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     try {
-      return await this.#gate.read(this.#database.getMany(keys as Uint8Array[]));
+      return counted(await this.#gate.read(this.#database.getMany(keys as Uint8Array[])));
     } catch (error) {
       throw this.#readFailed(error);
     }
@@ -269,6 +270,7 @@ export class LevelStore implements Store {
   /** LevelDB cannot resize its buffer while it is open, but a flush begins a new one. */
   readonly #wrote = (bytes: number, entries: number): void => {
     this.space.wrote();
+    countStoreBytes(bytes);
     this.#bufferLeft -= Math.min(bytes, entries * COUNTED_ENTRY_BYTES);
     if (this.#bufferLeft > 0) return;
     this.#bufferLeft = Infinity;
@@ -306,4 +308,11 @@ export class LevelStore implements Store {
       }
     });
   }
+}
+
+function counted(values: (Uint8Array | undefined)[]): (Uint8Array | undefined)[] {
+  let bytes = 0;
+  for (const value of values) bytes += value?.length ?? 0;
+  countStoreBytes(bytes);
+  return values;
 }

@@ -63,3 +63,18 @@ test('a node collects its closed cursors', async () => {
   }
   await eventually('a full collection', () => /Mark-(Compact|sweep)/.test(node.log));
 });
+
+test('a node frees the buffers of documents without full collections', async () => {
+  await using cluster = await ProcessCluster.create(1);
+  const node = cluster.node('n1');
+  node.script = 'node=$1; shift; exec "$node" --trace-gc "$@" >&2';
+  await cluster.launch();
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
+  await kv.put('key', 'v'.repeat(16 * 1024));
+  node.log = '';
+  // 400 MiB. Left to itself, V8 makes more than ten full collections for that.
+  for (let round = 0; round < 400; round++)
+    await Promise.all(Array.from({ length: 64 }, () => kv.get('key')));
+  expect(node.log).toContain('Scavenge');
+  expect(node.log.match(/Mark-(Compact|sweep)/g)?.length ?? 0).toBeLessThan(4);
+});
