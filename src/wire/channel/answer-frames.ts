@@ -1,5 +1,5 @@
 import { FRAME_CUT_BYTES } from '../../core/limits.js';
-import type { FrameWriter, OutgoingAnswer } from './frame-writer.js';
+import { largeBytesOf, type FrameWriter, type OutgoingAnswer } from './frame-writer.js';
 import { MAX_BATCH_CALLS } from './batch-frame.js';
 
 /** An answer that waits to be sent. A number is the id of a call that succeeded without data. */
@@ -33,6 +33,7 @@ export function fillFrame(
   answers: readonly WaitingAnswer[],
   first: number,
 ): number {
+  frame.reserve(roomFor(answers, first));
   let next = first;
   let bytes = 0;
   while (next < answers.length) {
@@ -48,4 +49,18 @@ export function fillFrame(
     } else frame.answer(answer);
   }
   return next;
+}
+
+/** About how much of its writer the frame that begins at `first` takes. Numbers take almost none. */
+function roomFor(answers: readonly WaitingAnswer[], first: number): number {
+  let bytes = 0;
+  let room = 0;
+  for (let i = first; i < answers.length; i++) {
+    const answer = answers[i] as WaitingAnswer;
+    const size = answerBytes(answer);
+    bytes += size;
+    if (i > first && bytes > FRAME_CUT_BYTES) break;
+    if (typeof answer !== 'number') room += size - largeBytesOf(answer.record);
+  }
+  return room;
 }

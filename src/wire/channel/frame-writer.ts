@@ -47,7 +47,7 @@ const FIRST_ROOM_BYTES = 512;
  * A record of this size is not copied into its frame, but sent from where it lies. Large buffers
  * count against the limit of the heap, so each copy brings the next full garbage collection nearer.
  */
-export const LARGE_RECORD_BYTES = 32 * 1024;
+export const LARGE_RECORD_BYTES = 8 * 1024;
 /** A tag and a length. */
 const PREFIX_BYTES = 6;
 const COUNTER_BYTES = 11;
@@ -85,6 +85,11 @@ export class FrameWriter {
 
   get size(): number {
     return this.#length - MESSAGE_PREFIX_BYTES + this.#largeBytes;
+  }
+
+  /** Makes room for this many more bytes at once. Growing step by step would copy the frame often. */
+  reserve(bytes: number): void {
+    this.#roomFor(bytes);
   }
 
   hello(hello: v1.Hello.$Properties): this {
@@ -252,7 +257,8 @@ export class FrameWriter {
   }
 }
 
-function largeBytesOf(record: Uint8Array | null | undefined): number {
+/** How many bytes of the record take no room in the writer: all of a large one, else none. */
+export function largeBytesOf(record: Uint8Array | null | undefined): number {
   return record && record.length >= LARGE_RECORD_BYTES ? record.length : 0;
 }
 

@@ -1,0 +1,25 @@
+import { expect, test } from 'vitest';
+import { fillFrame, type WaitingAnswer } from '../../../src/wire/channel/answer-frames.js';
+import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
+
+function piecesOf(answers: readonly WaitingAnswer[]): Uint8Array[] {
+  const frame = new FrameWriter();
+  fillFrame(frame, answers, 0);
+  return frame.asMessage();
+}
+
+function answersWith(count: number, record: Uint8Array): WaitingAnswer[] {
+  return Array.from({ length: count }, (_, at) => ({ id: at + 1, record }));
+}
+
+test.each([20, 1_000])('a frame for %i records takes hardly more memory than it sends', (count) => {
+  const [frame] = piecesOf(answersWith(count, new Uint8Array(7_000))) as [Uint8Array];
+  expect(frame.buffer.byteLength).toBeLessThan(1.05 * frame.length);
+});
+
+test('records of 16 KiB are neither copied nor given room', () => {
+  const record = new Uint8Array(16 * 1024);
+  const pieces = piecesOf(answersWith(10, record));
+  expect(pieces.filter((piece) => piece === record)).toHaveLength(10);
+  expect(pieces[0]?.buffer.byteLength).toBeLessThanOrEqual(Buffer.poolSize);
+});
