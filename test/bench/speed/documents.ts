@@ -10,7 +10,7 @@ const WORDS =
 
 const pools = new Map<number, readonly Buffer[]>();
 
-/** Orders in JSON, each of exactly this size. Snappy shrinks them to a little under half. */
+/** Orders in JSON, each of exactly this size. Snappy shrinks 4 KiB to 45 %, and 16 KiB to 35 %. */
 export function documentsOf(bytes: number): readonly Buffer[] {
   let pool = pools.get(bytes);
   if (pool === undefined) {
