@@ -66,13 +66,19 @@ export async function* scanPages(
   plan: Plan,
 ): AsyncGenerator<ScannedPage, void, void> {
   const { signal: callers } = plan;
-  const own = new AbortController();
-  if (callers?.aborted === true) own.abort(callers.reason);
-  else if (callers !== undefined) abortWith(callers, own);
+  // Cancels the page in flight. It costs as much as the rest of a short scan, so it is made only for
+  // a caller's signal, or for a page that is fetched ahead.
+  let own: AbortController | undefined;
+  if (callers !== undefined) {
+    own = new AbortController();
+    if (callers.aborted) own.abort(callers.reason);
+    else abortWith(callers, own);
+  }
   // One node gets all pages while it is well. TCP would start slowly again on a link that has paused.
-  const pages = { plan, key: range.gte, keyHash: connection.anyHash(), signal: own.signal };
+  const keyHash = connection.anyHash();
   const ask = (size: number, token: Uint8Array): Promise<Page> => {
     const trace = connection.tracing?.begin('scan', plan.level);
+    const pages = { plan, key: range.gte, keyHash, signal: own?.signal };
     const page = fetchPage(connection, range, pages, size, token, trace);
     if (trace)
       page.then(
@@ -88,14 +94,15 @@ export async function* scanPages(
     let next = ask(size, NO_BYTES);
     let identity = '';
     while (more) {
-      const { records, count, token } = await next.finally(() =>
-        checkSameCluster(connection, identity),
-      );
+      const { records, count, token } = await (identity === ''
+        ? next
+        : next.finally(() => checkSameCluster(connection, identity)));
       ({ identity } = connection.map);
       left -= count;
       more = token.length > 0 && left > 0;
       if (more) {
         size = nextSize(range.pageSize, pageSizeFor(connection), size, count, left);
+        own ??= new AbortController();
         next = ask(size, token);
         // A failure is thrown when this page is awaited. Without a handler it would end the process
         // before that.
@@ -108,9 +115,9 @@ export async function* scanPages(
         : { records, count };
     }
   } finally {
-    if (callers !== undefined) releaseFrom(callers, own);
+    if (callers !== undefined && own !== undefined) releaseFrom(callers, own);
     // Aborting creates an error object, so do it only if a page may be in flight.
-    if (more) own.abort();
+    if (more) own?.abort();
   }
 }
 
@@ -140,7 +147,7 @@ export function pageSizeFor({ map }: Connection): number {
 
 /** Pages of two clusters would add up to keys that neither of them had. */
 function checkSameCluster(connection: Connection, identity: string): void {
-  if (identity === '' || identity === connection.map.identity) return;
+  if (identity === connection.map.identity) return;
   const advice = 'Begin the scan again.';
   throw new KvError('WRONG_CLUSTER', 'The cluster was replaced during the scan.', { advice });
 }

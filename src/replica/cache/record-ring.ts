@@ -23,7 +23,8 @@ const NO_WAY = -1;
  */
 export class RecordRing {
   readonly #maxBytes: number;
-  #slab = new Uint8Array(0);
+  #buffer = new ArrayBuffer(0);
+  #slab = new Uint8Array(this.#buffer);
   /** By the digest of the record. */
   #places = new Float64Array(0);
   /** Places keep growing from round to round. Those below `#end - #slab.length` are gone. */
@@ -43,7 +44,7 @@ export class RecordRing {
   add(record: Uint8Array, keys: number): void {
     const bytes = LENGTH_BYTES + record.length;
     if (record.length > MAX_RECORD_BYTES || bytes > this.#slab.length) return;
-    const left = this.#slab.length - (this.#end % this.#slab.length);
+    const left = this.#slab.length - this.#offsetOf(this.#end);
     // A record does not wrap around the end.
     if (bytes >= left) this.#endRound(left, keys);
     this.#put(this.#end, record);
@@ -60,7 +61,7 @@ export class RecordRing {
     if (way === NO_WAY) return false;
     const place = this.#places[way] as number;
     this.#places[way] = NOWHERE;
-    if (record.length > readU16(this.#slab, place % this.#slab.length)) this.add(record, keys);
+    if (record.length > readU16(this.#slab, this.#offsetOf(place))) this.add(record, keys);
     else this.#put(place, record);
     return true;
   }
@@ -78,12 +79,12 @@ export class RecordRing {
   get(place: number): Uint8Array | undefined {
     const slab = this.#slab;
     if (place < this.#end - slab.length) return undefined;
-    const at = place % slab.length;
-    return new Uint8Array(slab.buffer, at + LENGTH_BYTES, readU16(slab, at));
+    const at = this.#offsetOf(place);
+    return new Uint8Array(this.#buffer, at + LENGTH_BYTES, readU16(slab, at));
   }
 
   #put(place: number, record: Uint8Array): void {
-    const at = place % this.#slab.length;
+    const at = this.#offsetOf(place);
     writeU16(this.#slab, at, record.length);
     this.#slab.set(record, at + LENGTH_BYTES);
     const places = this.#places;
@@ -101,10 +102,16 @@ export class RecordRing {
     for (let way = first; way < first + WAYS; way++) {
       const place = this.#places[way] as number;
       if (place < this.#end - slab.length) continue;
-      const at = (place % slab.length) + LENGTH_BYTES;
+      const at = this.#offsetOf(place) + LENGTH_BYTES;
       if (compareBytesAt(slab, at, header, 0, HEADER_BYTES) === 0) return way;
     }
     return NO_WAY;
+  }
+
+  /** The same as `place % length`, which is much slower for numbers that may exceed 32 bits. */
+  #offsetOf(place: number): number {
+    const { length } = this.#slab;
+    return (place - Math.floor(place / length) * length) >>> 0;
   }
 
   #setOf(header: Uint8Array): number {
@@ -122,7 +129,8 @@ export class RecordRing {
   /** Drops all records: it skips a whole round, so that no earlier place is valid. */
   #resize(wanted: number): void {
     const bytes = Math.min(wanted, this.#maxBytes);
-    this.#slab = new Uint8Array(bytes);
+    this.#buffer = new ArrayBuffer(bytes);
+    this.#slab = new Uint8Array(this.#buffer);
     this.#places = new Float64Array(Math.ceil(bytes / BYTES_A_SET) * WAYS);
     this.#end = (Math.ceil(this.#end / bytes) + 1) * bytes;
   }

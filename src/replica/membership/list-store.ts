@@ -57,6 +57,8 @@ export class ListStore {
   #isOnDisk = true;
   #layout: Layout;
   #states: readonly PartitionState[];
+  /** Derived from the states once, because every scan asks for it. */
+  #isWhole: boolean;
   /** A node that has forgotten its votes may vote after this one list only. */
   #recovered: { readonly list: MemberList; readonly incarnation: Uint8Array } | undefined;
 
@@ -76,6 +78,7 @@ export class ListStore {
       votes: NO_LIST_VOTES,
     };
     this.#states = statesIn(this.#stored);
+    this.#isWhole = !this.#states.some(isUnfilled);
     if (options.trustFolder !== true || !this.#states.includes('lacking')) return;
     // If the disk fails, the partitions stay as they are, and the status says so.
     const lacking = this.partitions((state) => state === 'lacking');
@@ -116,7 +119,7 @@ export class ListStore {
 
   /** Whether the node holds all partitions that the list gives it. */
   get isWhole(): boolean {
-    return !this.states.some(isUnfilled);
+    return this.#isWhole;
   }
 
   serves(partition: number): boolean {
@@ -227,6 +230,7 @@ export class ListStore {
     }
     this.#stored = stored;
     this.#states = places;
+    this.#isWhole = !places.some(isUnfilled);
     this.onChange();
   }
 
