@@ -20,6 +20,10 @@ const MIN_BLOCK_CACHE_BYTES = 8 * MIB;
 const MAX_BLOCK_CACHE_BYTES = 32 * MIB;
 /** Well below the largest typed array. */
 const MAX_RECORD_BYTES = 2048 * MIB;
+/** Enough for the ranges that are polled. It is a part of `BASE_BYTES`. */
+const MIN_SORTED_KEY_BYTES = 2 * MIB;
+/** About ten million short keys. Their blocks are objects, which every full collection visits. */
+const MAX_SORTED_KEY_BYTES = 256 * MIB;
 /** More would not keep disk and network any busier. */
 const MAX_CALL_BYTES = 32 * MIB;
 /** Enough to keep a link busy: the system's buffers hold as much again. */
@@ -35,7 +39,7 @@ export interface MemoryPlan extends ByteLimits {
   readonly blockCacheBytes: number;
   /** Records that were read lately. */
   readonly recordBytes: number;
-  /** The headers of records, by key. */
+  /** The headers of records, by key. The sorted keys borrow what these do not need. */
   readonly indexBytes: number;
   /** The writes that may wait for one replica. Only a slow one gets there: budgets admit less. */
   readonly backlogBytes: number;
@@ -72,6 +76,11 @@ export function planMemory(totalBytes: number): MemoryPlan {
     backlogBytes: 2 * callBytes,
     isTight: totalBytes < TIGHT_BELOW_BYTES,
   };
+}
+
+/** The memory for the sorted keys of scanned ranges, if the index leaves this much of its part. */
+export function sortedKeyBytes(unusedIndexBytes: number): number {
+  return Math.min(MIN_SORTED_KEY_BYTES + unusedIndexBytes, MAX_SORTED_KEY_BYTES);
 }
 
 /** The least memory, in steps of 128 MiB, whose plan has an index of this size. */

@@ -8,6 +8,11 @@ export function compareKeys(a: Uint8Array, b: Uint8Array): number {
   return a.length - b.length;
 }
 
+/** Whether `key` is below the end of a range. An empty `lt` stands for no end. */
+export function isBelow(key: Uint8Array, lt: Uint8Array): boolean {
+  return lt.length === 0 || compareKeys(key, lt) < 0;
+}
+
 export function hasPrefix(key: Uint8Array, prefix: Uint8Array): boolean {
   if (key.length < prefix.length) return false;
   for (let i = 0; i < prefix.length; i++) if (key[i] !== prefix[i]) return false;

@@ -60,6 +60,11 @@ export class KeyIndex {
     this.#leftOut = new KeyFilter(this.capacity * FILTER_BYTES);
   }
 
+  /** The part of its memory that the index has not taken yet. */
+  get unusedBytes(): number {
+    return Math.max(this.capacity - this.#pages.length * PAGE_SLOTS, 0) * SLOT_BYTES;
+  }
+
   /** A copy of the header. */
   get(key: Uint8Array): Uint8Array | undefined {
     const slot = this.#find(key);

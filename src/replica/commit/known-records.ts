@@ -2,7 +2,7 @@ import { invariant } from '../../core/invariant.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
-import type { MemoryPlan } from '../../core/memory-plan.js';
+import { sortedKeyBytes, type MemoryPlan } from '../../core/memory-plan.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
   hasExpiry,
@@ -21,8 +21,8 @@ import type { CorruptKeys } from '../store/corrupt-keys.js';
 import { FINGERPRINT_SEED_BYTES } from '../cache/fingerprint.js';
 import { KeyIndex } from '../cache/key-index.js';
 import { LockAges } from '../paxos/lock-ages.js';
-import { NewKeys } from './new-keys.js';
 import { NOWHERE, RecordRing } from '../cache/record-ring.js';
+import { SortedKeys } from '../cache/sorted-keys.js';
 import { isRecordKey, userKeyOf } from '../store/layout.js';
 import { StoredKeys } from '../store/stored-keys.js';
 import type { Trees } from '../merkle/trees.js';
@@ -39,8 +39,8 @@ export interface CommittingKeys {
 }
 
 /**
- * What memory knows of the records on disk: their headers, some of the records themselves, the hash
- * trees, and which records are damaged.
+ * What memory knows of the records on disk: their headers, some of the records themselves, the order
+ * of some keys, the hash trees, and which records are damaged.
  *
  * This knowledge must match the disk exactly, because writes are decided by it. That holds because
  * the group commit, the only writer of the store, reports each batch here after its sync. What a
@@ -59,8 +59,8 @@ export class KnownRecords {
    */
   releasedBytes = 0;
 
-  readonly newKeys = new NewKeys();
   readonly index: KeyIndex;
+  readonly sortedKeys: SortedKeys;
   readonly lockAges: LockAges;
   readonly open: OpenRecords;
   readonly storedKeys: StoredKeys;
@@ -72,7 +72,7 @@ export class KnownRecords {
   constructor(
     private readonly store: Store,
     { clock, log, random }: Omit<SystemPorts, 'timers'>,
-    private readonly memory: MemoryPlan,
+    readonly memory: MemoryPlan,
     readonly trees: Trees,
     readonly corrupt: CorruptKeys,
     readonly changeBuffer?: ChangeBuffer,
@@ -80,6 +80,7 @@ export class KnownRecords {
     this.lockAges = new LockAges(clock);
     this.open = new OpenRecords(clock);
     this.index = new KeyIndex(memory.indexBytes, random.bytes(FINGERPRINT_SEED_BYTES));
+    this.sortedKeys = new SortedKeys(clock, () => sortedKeyBytes(this.index.unusedBytes));
     this.#records = new RecordRing(memory.recordBytes);
     this.storedKeys = new StoredKeys(
       store,
@@ -156,21 +157,13 @@ export class KnownRecords {
 
   /** As {@link header}, for the whole record. It is a view: copy it before the cache changes. */
   record(key: Uint8Array, keyHash: number): Uint8Array | undefined {
-    return this.recordAt(this.placeOf(key, keyHash));
-  }
-
-  /**
-   * The place of the record of the key for {@link recordAt}, valid as long as the key
-   * {@link isUnchanged}; {@link NOWHERE} if memory does not have the record.
-   */
-  placeOf(key: Uint8Array, keyHash: number): number {
     const header = this.header(key, keyHash);
-    return header === undefined ? NOWHERE : this.#records.find(header);
+    return header && this.recordWith(header);
   }
 
-  /** The record at that place, as a view; undefined if it has been overwritten. */
-  recordAt(place: number): Uint8Array | undefined {
-    return this.#records.get(place);
+  /** The cached record with this header, as a view. */
+  recordWith(header: Uint8Array): Uint8Array | undefined {
+    return this.#records.get(this.#records.find(header));
   }
 
   /** Take this before reading the disk, and pass it to {@link learn} with the record. */
@@ -238,7 +231,9 @@ export class KnownRecords {
    */
   willCommit(group: CommittingKeys, winners: readonly HeldKey[]): void {
     this.#committing = group;
-    for (const held of winners) if (held.stored === undefined) this.newKeys.add(held.key);
+    const newKeys: Uint8Array[] = [];
+    for (const held of winners) if (held.stored === undefined) newKeys.push(held.key);
+    this.sortedKeys.willWrite(newKeys);
   }
 
   /** The batch failed, and may be on disk or not. */
@@ -275,13 +270,14 @@ export class KnownRecords {
       if (!isKept && isReadByNextRound(key, record)) this.#records.add(record, keys);
       this.#changes.changed(keyHash);
     }
-    this.newKeys.wrote();
+    this.sortedKeys.wrote();
     this.#committing = undefined;
   }
 
   /** The record of the key, which had this header, has been deleted from the disk. */
   removed(key: Uint8Array, keyHash: number, header: Uint8Array): void {
     this.#release(this.index.remove(key) ?? header.length);
+    this.sortedKeys.remove(key);
     // A walk in progress may still bring the record. It skips keys that are left out.
     if (!this.storedKeys.complete) this.index.leaveOut(key);
     this.#changes.changed(keyHash);
@@ -319,7 +315,7 @@ export class KnownRecords {
   walk(): void {
     invariant(this.#committing === undefined, DURING_BATCH);
     this.#changes.anyChanged();
-    this.newKeys.forget();
+    this.sortedKeys.clear();
     this.storedKeys.walk();
   }
 
@@ -333,6 +329,7 @@ export class KnownRecords {
   /** Forgets the record, and keeps reads in progress from remembering an older one. */
   forget(key: Uint8Array, keyHash: number): void {
     this.index.leaveOut(key);
+    this.sortedKeys.add(key);
     this.#changes.changed(keyHash);
   }
 
@@ -343,7 +340,7 @@ export class KnownRecords {
   #anyMayHaveChanged(): void {
     this.lockAges.forget();
     this.#changes.anyChanged();
-    this.newKeys.forget();
+    this.sortedKeys.clear();
   }
 }
 

@@ -1,26 +1,26 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { invariant } from '../../core/invariant.js';
 import { KeyRecord } from '../../core/records/key-record.js';
-import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isAtOrBelow } from '../../core/records/horizon.js';
 import { hasExpiry, headBytes, headOf, isHead } from '../../core/records/record.js';
 import { PageDigest } from '../../core/scans/scan-digest.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
-import type { StoreRange } from '../../io/ports/store.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
 import { roundedSize } from '../cache/key-index.js';
-import { recordRange } from '../store/layout.js';
+import { rangeAfter, type KeyRange } from '../cache/sorted-keys.js';
 
 /** A page looks at `LOOKS_PER_ENTRY * limit + LOOKS_AT_LEAST` entries or fewer. */
 const LOOKS_PER_ENTRY = 4;
 const LOOKS_AT_LEAST = 1_024;
 
 /** A page also ends when it has read this many bytes of records, even if it keeps only their heads. */
-const MAX_READ_BYTES = 4 * 1024 * 1024;
+export const MAX_READ_BYTES = 4 * 1024 * 1024;
 
-const COPIES_BYTES = 32 * 1024;
+/** The buffers for copied records double in size between these bounds. */
+const MIN_COPIES_BYTES = 4_000;
+const MAX_COPIES_BYTES = 64 * 1024;
 
 /**
  * Fills one page of a range. It is told of the keys one after the other, and decides what each
@@ -32,6 +32,8 @@ export class PageFiller {
   readonly #corrupt: Uint8Array[] = [];
   /** Copied records share a buffer. A buffer for each would cost more than the copy. */
   #copies = NO_BYTES;
+  /** Reading the `buffer` of an array calls into V8, so it is kept here. */
+  #buffer: ArrayBufferLike | undefined;
   #copied = 0;
   #length = 0;
   #looks = 0;
@@ -62,28 +64,9 @@ export class PageFiller {
     return Math.min(Math.ceil((this.room + 1) * looksPerEntry), this.looksLeft);
   }
 
-  /** Whether these keys are in the order of the scan, and follow those that were looked at. */
-  isContinuedBy(keys: readonly Uint8Array[]): boolean {
-    const sign = this.request.reverse ? -1 : 1;
-    let last = this.#lastKey;
-    for (const key of keys) {
-      if (last !== undefined && sign * compareKeys(key, last) <= 0) return false;
-      last = key;
-    }
-    return true;
-  }
-
-  /** The range of the store that has not been looked at yet. */
-  get rest(): Pick<StoreRange, 'gte' | 'lt'> {
-    const { gte, lt, reverse } = this.request;
-    const last = this.#lastKey;
-    if (last === undefined) return recordRange(gte, lt);
-    return reverse ? recordRange(gte, last) : recordRange(keyAfter(last), lt);
-  }
-
-  /** Whether a key has been looked at. */
-  get isBegun(): boolean {
-    return this.#lastKey !== undefined;
+  /** The range that has not been looked at yet, in user keys. */
+  get rest(): KeyRange {
+    return this.#lastKey === undefined ? this.request : rangeAfter(this.request, this.#lastKey);
   }
 
   /** The page looks at no further keys. */
@@ -164,13 +147,15 @@ export class PageFiller {
 
   #copyOf(record: Uint8Array): Uint8Array {
     if (this.#copied + record.length > this.#copies.length) {
-      // Room for as many records of this size as the page may still take.
-      const wanted = record.length * this.room;
-      this.#copies = new Uint8Array(Math.max(Math.min(COPIES_BYTES, wanted), record.length));
+      const doubled = Math.min(2 * this.#copies.length, MAX_COPIES_BYTES);
+      this.#copies = Buffer.allocUnsafe(Math.max(doubled, MIN_COPIES_BYTES, record.length));
+      this.#buffer = this.#copies.buffer;
       this.#copied = 0;
     }
+    const offset = this.#copies.byteOffset + this.#copied;
     this.#copies.set(record, this.#copied);
-    return this.#copies.subarray(this.#copied, (this.#copied += record.length));
+    this.#copied += record.length;
+    return new Uint8Array(this.#buffer as ArrayBufferLike, offset, record.length);
   }
 
   /** The range has no more keys. */

@@ -1,3 +1,4 @@
+import { hash32 } from '../../core/records/hash.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import type { Store } from '../../io/ports/store.js';
 import { MAX_RECORD_BYTES } from '../cache/record-ring.js';
@@ -14,27 +15,17 @@ const READS_AT_ONCE = 32;
 const FEW_READS = 8;
 const KEYS_FOR_A_READ = 4;
 
-/** The next keys of a page, in order and without a gap. */
-export interface PageKeys {
-  readonly length: number;
-  /** Whether the keys are cached. If so, records that are read for them are cached too. */
-  readonly isCached: boolean;
-  keyAt(place: number): Uint8Array;
-  hashAt(place: number): number;
-  /** The record from memory, as a view. */
-  recordAt(place: number, known: KnownRecords): Uint8Array | undefined;
-}
-
-/** Records by their place among the keys. */
-type ReadRecords = ReadonlyMap<number, Uint8Array>;
+/** Records by their place among the keys. Undefined for a key that has none. */
+type ReadRecords = ReadonlyMap<number, Uint8Array | undefined>;
 
 /**
  * Fills pages whose keys are known with what memory has for them: a header from the index where that
  * is enough, or else a cached record. A few missing records are read by key.
  */
 export class PageRecall {
-  /** The header that `#findHeader` has found last. */
+  /** The header and the rounded size of the record that `#find` has found last. */
   readonly #header = new Uint8Array(HEADER_BYTES);
+  #size: number | undefined;
 
   constructor(
     private readonly store: Store,
@@ -42,70 +33,88 @@ export class PageRecall {
   ) {}
 
   /**
-   * Adds the keys until the page is `full`, or they are `exhausted`. After `missing`, a walk over
-   * the records of the store must continue the page.
+   * Adds `keys`, which must be the next ones of the page, until it is `full` or they are `exhausted`.
+   * After `missing`, a walk over the records of the store must continue the page. Records that are read
+   * stay in memory only if the page `isRepeated`.
    */
-  async fill(page: PageFiller, keys: PageKeys): Promise<'full' | 'exhausted' | 'missing'> {
+  async fill(
+    page: PageFiller,
+    keys: readonly Uint8Array[],
+    isRepeated: boolean,
+  ): Promise<'full' | 'exhausted' | 'missing'> {
     let read: ReadRecords | undefined;
     for (let place = 0; place < keys.length; place++) {
       if (page.isFull) return 'full';
-      const key = keys.keyAt(place);
-      const keyHash = keys.hashAt(place);
+      const key = keys[place] as Uint8Array;
+      const keyHash = hash32(key);
       if (!page.covers(keyHash)) {
         page.pass(key);
         continue;
       }
-      const size = this.#findHeader(page, key, keyHash);
-      const known = size === undefined ? keys.recordAt(place, this.known) : this.#header;
-      if (known === undefined && read?.has(place) !== true)
-        read = await this.#readMissing(page, keys, place);
+      const known = this.#find(page, key, keyHash);
+      const size = known && this.#size;
+      if (known === undefined && read?.has(place) !== true) {
+        // Reads by key trigger compactions, which is too high a price for values that are read once.
+        if (!isRepeated && page.needsValue(keyHash)) return 'missing';
+        read = await this.#readMissing(page, keys, place, isRepeated);
+        if (read === undefined) return 'missing';
+      }
       const record = known ?? read?.get(place);
-      if (record === undefined) return 'missing';
-      if (!page.add(key, keyHash, record, known !== undefined, size)) return 'full';
+      if (record === undefined) page.pass(key);
+      else if (!page.add(key, keyHash, record, known !== undefined, size)) return 'full';
     }
     return page.looksLeft === 0 ? 'full' : 'exhausted';
   }
 
-  /** If the index has all that the page needs, sets `#header` and returns the size of the record. */
-  #findHeader(page: PageFiller, key: Uint8Array, keyHash: number): number | undefined {
-    if (page.needsValue(keyHash)) return undefined;
-    const size = this.known.copyHeader(key, keyHash, this.#header);
-    return size !== undefined && page.acceptsHeader(keyHash, this.#header) ? size : undefined;
+  /** The header if that is all the page needs, or else the cached record. Both are views. */
+  #find(page: PageFiller, key: Uint8Array, keyHash: number): Uint8Array | undefined {
+    const header = this.#header;
+    this.#size = this.known.copyHeader(key, keyHash, header);
+    if (this.#size === undefined) return undefined;
+    const isEnough = !page.needsValue(keyHash) && page.acceptsHeader(keyHash, header);
+    return isEnough ? header : this.known.recordWith(header);
   }
 
   /**
    * Reads the next records that memory lacks, beginning at `from`. Undefined if they are too many or
-   * too large, or one is damaged or gone.
+   * too large, or one is damaged or unexpectedly gone.
    */
   async #readMissing(
     page: PageFiller,
-    keys: PageKeys,
+    keys: readonly Uint8Array[],
     from: number,
+    isRepeated: boolean,
   ): Promise<ReadRecords | undefined> {
     const { known } = this;
     const places: number[] = [];
     const most = Math.min(READS_AT_ONCE, page.room);
     let place = from;
     for (; place < keys.length && places.length < most; place++) {
-      const key = keys.keyAt(place);
-      const keyHash = keys.hashAt(place);
-      if (!page.covers(keyHash) || this.#findHeader(page, key, keyHash) !== undefined) continue;
-      if (keys.recordAt(place, known) !== undefined) continue;
+      const key = keys[place] as Uint8Array;
+      const keyHash = hash32(key);
+      if (!page.covers(keyHash) || this.#find(page, key, keyHash) !== undefined) continue;
       if (known.index.sizeOf(key) > MAX_RECORD_BYTES) return undefined;
       places.push(place);
     }
     if (places.length > FEW_READS && places.length * KEYS_FOR_A_READ > place - from)
       return undefined;
     const { moment } = known;
-    const records = await this.store.getMany(places.map((at) => recordKey(keys.keyAt(at))));
-    const read = new Map<number, Uint8Array>();
+    const records = await this.store.getMany(places.map((at) => recordKey(keys[at] as Uint8Array)));
+    const read = new Map<number, Uint8Array | undefined>();
     for (const [i, at] of places.entries()) {
-      const [key, keyHash, record] = [keys.keyAt(at), keys.hashAt(at), records[i]];
+      const key = keys[at] as Uint8Array;
+      const [keyHash, record] = [hash32(key), records[i]];
       // The walk that takes over names the damaged key.
       if (!known.confirms(key, keyHash, record, moment)) return undefined;
-      if (record === undefined || record.length > MAX_RECORD_BYTES) return undefined;
       read.set(at, record);
-      if (keys.isCached) known.learn(key, keyHash, record, moment);
+      if (record === undefined) {
+        // A key that is being added or removed may have no record. Any other should not be listed.
+        if (!known.isUnchanged(keyHash, moment)) continue;
+        known.sortedKeys.invalidate(key);
+        return undefined;
+      }
+      if (record.length > MAX_RECORD_BYTES) return undefined;
+      if (isRepeated) known.learn(key, keyHash, record, moment);
     }
     return read;
   }

@@ -3,15 +3,18 @@ import { hash32 } from '../../core/records/hash.js';
 import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { ReplicaScan, ScanAnswer } from '../../io/messages/peer.js';
-import { StoreError, type Store, type StoreCursor } from '../../io/ports/store.js';
-import type { Timers } from '../../io/ports/timers.js';
+import { StoreError, type Store, type StoreEntry } from '../../io/ports/store.js';
+import { nextTurn, type Timers } from '../../io/ports/timers.js';
 import { describeStoreError, LATE, refused } from '../failure.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
-import { KeyList, KeyLists, type KeyRange } from '../cache/key-lists.js';
+import type { KeyRange, KeyRun } from '../cache/sorted-keys.js';
 import type { KnownRecords } from '../commit/known-records.js';
-import { userKeyOf } from '../store/layout.js';
+import { recordRange, userKeyOf } from '../store/layout.js';
+import { CacheAllowance } from './cache-allowance.js';
+import { KeyCursor } from './key-cursor.js';
+import { loadKeys } from './load-keys.js';
 import { PageFiller } from './page-filler.js';
-import { PageRecall, type PageKeys } from './page-recall.js';
+import { PageRecall } from './page-recall.js';
 import { MAX_RECORD_BYTES } from '../cache/record-ring.js';
 import { ScanQueue } from './scan-queue.js';
 
@@ -24,23 +27,10 @@ const ENTRIES_AT_ONCE = 1_024;
  */
 const PAGES = 256;
 
-/**
- * LevelDB passes over the values even if it returns only keys, and cannot stop by their size. So a
- * read asks for as many keys as would fit these bounds if each record were the largest of the store.
- */
-const FIRST_KEY_READ_BYTES = 2 * 1024 * 1024;
-const MAX_KEY_READ_BYTES = 64 * 1024 * 1024;
+/** Up to this many records are a lookup rather than a part of an export, so they are cached. */
+const SHORT_PAGE = 256;
 
-/** What a walk has found. */
-interface Walked {
-  readonly keys: Uint8Array[];
-  readonly records: [key: Uint8Array, keyHash: number, record: Uint8Array][];
-  /**
-   * False if the walk did not begin at the start of the range, or if a record is too long to be
-   * remembered and would be read again each time.
-   */
-  isForMemory: boolean;
-}
+type FoundRecord = [key: Uint8Array, keyHash: number, record: Uint8Array];
 
 /** Why a page has ended: it is full, the range has no more keys, or the deadline has passed. */
 type End = 'full' | 'end' | 'late';
@@ -49,16 +39,13 @@ type End = 'full' | 'end' | 'late';
  * Reads pages of ranges. A page ends after a bounded amount of work, even if it has found little:
  * a range may be full of keys of other partitions. The page then says how far it has come.
  *
- * A page of heads or a digest needs only keys from the store, because the index has the headers.
- *
- * A record costs several times as much from the store as from memory. So if a page is read
- * repeatedly, its list of keys and its records are kept in memory. They are used as long as no
- * key has been added to the range. Pages that are read once, as by an export, take no memory.
+ * A page takes its keys from memory if it can, and otherwise from the store. ../README.md lists the
+ * sources, and says what is cached.
  */
 export class RangeScans {
   readonly #queue: ScanQueue;
-  readonly #lists: KeyLists;
   readonly #recall: PageRecall;
+  readonly #allowance: CacheAllowance;
   /** For recent pages the hash of the key where they began, placed by its lowest bits. */
   readonly #recent = new Uint32Array(PAGES);
 
@@ -67,10 +54,10 @@ export class RangeScans {
     private readonly known: KnownRecords,
     private readonly horizons: HorizonTable,
     private readonly clock: Clock,
-    timers: Timers,
+    private readonly timers: Timers,
   ) {
     this.#queue = new ScanQueue(clock, timers);
-    this.#lists = new KeyLists(known.newKeys);
+    this.#allowance = new CacheAllowance(clock, known.memory.recordBytes);
     this.#recall = new PageRecall(store, known);
   }
 
@@ -105,12 +92,8 @@ export class RangeScans {
 
   async #page(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     const page = new PageFiller(request, this.horizons);
-    const start = hash32(request.reverse ? request.lt : request.gte);
     try {
-      const list = this.#lists.find(start, request);
-      let end = list && (await this.#recallList(page, list));
-      if (list !== undefined && end === undefined) this.#lists.drop(start, list);
-      end ??= await this.#read(page, request, start, deadlineMs);
+      const end = await this.#fill(page, deadlineMs);
       if (end === 'late') return LATE;
       return end === 'end' ? page.end() : page.stop();
     } catch (error) {
@@ -120,115 +103,132 @@ export class RangeScans {
     }
   }
 
-  /** Reads the rest of the page from the store, and remembers its keys if it is a repeated one. */
-  async #read(page: PageFiller, range: KeyRange, start: number, deadlineMs: number): Promise<End> {
+  /** Each source continues the page where the one before has stopped. */
+  async #fill(page: PageFiller, deadlineMs: number): Promise<End> {
+    const isRepeated = this.#isRepeated(page.request);
+    const end = await this.#fromSortedKeys(page, isRepeated, deadlineMs);
+    if (end !== 'no keys' && end !== 'no records') return end;
+    if (end === 'no keys' && !page.hasValues && this.#hasAllHeaders) {
+      const walked = await this.#walkKeys(page, isRepeated, deadlineMs);
+      if (walked !== 'no records') return walked;
+    }
+    // A range whose keys found no room in memory is unlikely to find room for its records.
+    const hasRoom = end === 'no records' && this.#allowance.isLeft;
+    const maxCached = isRepeated ? ENTRIES_AT_ONCE : hasRoom ? SHORT_PAGE : 0;
+    return this.#walkRecords(page, maxCached, deadlineMs);
+  }
+
+  /** Notes the page, and returns whether a recent one began at the same key. */
+  #isRepeated({ gte, lt, reverse }: KeyRange): boolean {
+    const start = hash32(reverse ? lt : gte);
     const isRepeated = this.#recent[start % PAGES] === start;
     this.#recent[start % PAGES] = start;
-    if (!isRepeated) return this.#walk(page, deadlineMs);
-    const walked: Walked = { keys: [], records: [], isForMemory: !page.isBegun };
-    const { moment } = this.known.newKeys;
-    const readAt = this.known.moment;
-    const end = await this.#walk(page, deadlineMs, walked);
-    const { keys, records, isForMemory } = walked;
-    // Only now is it sure that the cursor has skipped no damaged block with newer records.
-    for (const found of records) this.known.learn(...found, readAt);
-    if (isForMemory && end !== 'late' && keys.length <= ENTRIES_AT_ONCE) {
-      this.#lists.keep(start, new KeyList(range, keys, end === 'end', moment));
-    }
-    return end;
+    return isRepeated;
   }
 
-  /** Continues the page from the store. Adds what it finds to `walked` too. */
-  async #walk(page: PageFiller, deadlineMs: number, walked?: Walked): Promise<End> {
+  get #hasAllHeaders(): boolean {
     const { index, storedKeys } = this.known;
-    const usesIndex = !page.hasValues && storedKeys.complete && index.size < index.capacity;
-    const end = usesIndex ? await this.#walkKeys(page, deadlineMs, walked) : undefined;
-    return end ?? this.#walkRecords(page, deadlineMs, walked);
+    return storedKeys.complete && index.size < index.capacity;
   }
 
-  /** Reads only keys from the store, and the rest from memory. Undefined: memory lacks too much. */
-  async #walkKeys(page: PageFiller, deadlineMs: number, walked?: Walked): Promise<End | undefined> {
-    const cursor = this.#openCursor(page, false);
-    try {
-      for (let bytes = FIRST_KEY_READ_BYTES; ; bytes = Math.min(2 * bytes, MAX_KEY_READ_BYTES)) {
-        if (this.clock.monotonicMs() >= deadlineMs) return 'late';
-        const fitting = Math.ceil(bytes / this.known.index.largest);
-        const entries = await cursor.next(Math.min(page.keysWanted, fitting, ENTRIES_AT_ONCE));
-        if (entries.length === 0) return 'end';
-        const keys = entries.map((entry) => userKeyOf(entry[0]));
-        // Damage can turn one key into another that the index has. Only its checksum tells which.
-        if (!page.isContinuedBy(keys)) return undefined;
-        const { looksLeft } = page;
-        const result = await this.#recall.fill(page, new WalkedKeys(keys));
-        if (result === 'missing') keys.length = looksLeft - page.looksLeft;
-        walked?.keys.push(...keys);
-        if (result !== 'exhausted') return result === 'full' ? result : undefined;
+  async #fromSortedKeys(
+    page: PageFiller,
+    isRepeated: boolean,
+    deadlineMs: number,
+  ): Promise<End | 'no keys' | 'no records'> {
+    const { sortedKeys } = this.known;
+    let hasLoaded = false;
+    let looks = 0;
+    for (let range: KeyRange | undefined = page.request; range !== undefined;) {
+      if (looks >= ENTRIES_AT_ONCE) {
+        looks = 0;
+        await nextTurn(this.timers);
       }
-    } finally {
-      await cursor.close();
+      if (this.clock.monotonicMs() >= deadlineMs) return 'late';
+      let run: KeyRun | undefined = sortedKeys.read(range, page.keysWanted);
+      if (run === undefined) {
+        const hasRoom = this.#hasAllHeaders && sortedKeys.hasRoom;
+        // Without room, a repeated page still gets a block each time, so a polled range ends up in memory.
+        if (!hasRoom && (!isRepeated || hasLoaded)) return 'no keys';
+        // A page of values will have to walk over the records anyway.
+        const wanted = hasRoom && !page.hasValues ? page.keysWanted : 0;
+        await loadKeys(this.store, this.known, range, wanted);
+        hasLoaded = true;
+        run = sortedKeys.read(range, page.keysWanted);
+      }
+      if (run === undefined) return 'no keys';
+      const result = await this.#recall.fill(page, run.keys, isRepeated);
+      if (result !== 'exhausted') return result === 'full' ? result : 'no records';
+      looks += run.keys.length;
+      range = run.rest;
     }
+    return 'end';
   }
 
-  #openCursor(page: PageFiller, values: boolean): StoreCursor {
-    const { gte, lt } = page.rest;
-    return this.store.cursor({ gte, lt, reverse: page.request.reverse, values, snapshot: false });
-  }
-
-  async #walkRecords(page: PageFiller, deadlineMs: number, walked?: Walked): Promise<End> {
-    const { moment } = this.known;
-    const cursor = this.#openCursor(page, true);
+  /** Reads only keys from the store, and the rest from memory. */
+  async #walkKeys(
+    page: PageFiller,
+    isRepeated: boolean,
+    deadlineMs: number,
+  ): Promise<End | 'no records'> {
+    const cursor = new KeyCursor(this.store, this.known.index, page.rest);
     try {
       for (;;) {
         if (this.clock.monotonicMs() >= deadlineMs) return 'late';
-        const entries = await cursor.next(Math.min(page.keysWanted, ENTRIES_AT_ONCE));
-        if (entries.length === 0) return 'end';
-        for (const [storeKey, record] of entries) {
-          const key = userKeyOf(storeKey);
-          walked?.keys.push(key);
-          if (page.isFull) return 'full';
-          const keyHash = hash32(key);
-          if (!page.covers(keyHash)) page.pass(key);
-          else if (!this.known.confirms(key, keyHash, record, moment)) page.addCorrupt(key);
-          else if (!page.add(key, keyHash, record)) return 'full';
-          else if (walked !== undefined) {
-            if (record.length > MAX_RECORD_BYTES) walked.isForMemory = false;
-            else walked.records.push([key, keyHash, record]);
-          }
-        }
-        if (page.looksLeft === 0) return 'full';
+        const keys = await cursor.next(Math.min(page.keysWanted, ENTRIES_AT_ONCE));
+        if (keys === undefined) return 'no records';
+        if (keys.length === 0) return 'end';
+        const result = await this.#recall.fill(page, keys, isRepeated);
+        if (result !== 'exhausted') return result === 'full' ? result : 'no records';
       }
     } finally {
       await cursor.close();
     }
   }
 
-  /** Fills the page from a cached list of its keys. Undefined: a walk must go on. */
-  async #recallList(page: PageFiller, list: KeyList): Promise<End | undefined> {
-    const result = await this.#recall.fill(page, list);
-    if (result === 'full') return result;
-    return result === 'exhausted' && list.isComplete ? 'end' : undefined;
+  /** Reads records from the store, and caches them if there are at most `maxCached`. */
+  async #walkRecords(page: PageFiller, maxCached: number, deadlineMs: number): Promise<End> {
+    const { moment } = this.known;
+    const { gte, lt } = recordRange(page.rest.gte, page.rest.lt);
+    const cursor = this.store.cursor({ gte, lt, reverse: page.request.reverse, snapshot: false });
+    const found: FoundRecord[] = [];
+    let end: End | undefined;
+    try {
+      while (end === undefined) {
+        if (this.clock.monotonicMs() >= deadlineMs) return 'late';
+        const entries = await cursor.next(Math.min(page.keysWanted, ENTRIES_AT_ONCE));
+        if (entries.length === 0) end = 'end';
+        else if (!this.#addRecords(page, entries, moment, found, maxCached)) end = 'full';
+      }
+    } finally {
+      await cursor.close();
+    }
+    // Only now is it sure that the cursor has skipped no damaged block with newer records.
+    if (found.length > maxCached) return end;
+    for (const one of found) this.known.learn(...one, moment);
+    this.#allowance.use(found.reduce((sum, [, , record]) => sum + record.length, 0));
+    return end;
   }
-}
 
-/** The keys of one read of a cursor. */
-class WalkedKeys implements PageKeys {
-  readonly isCached = false;
-  readonly length: number;
-
-  constructor(private readonly keys: readonly Uint8Array[]) {
-    this.length = keys.length;
-  }
-
-  keyAt(place: number): Uint8Array {
-    return this.keys[place] as Uint8Array;
-  }
-
-  hashAt(place: number): number {
-    return hash32(this.keyAt(place));
-  }
-
-  recordAt(place: number, known: KnownRecords): Uint8Array | undefined {
-    return known.record(this.keyAt(place), this.hashAt(place));
+  /** Returns false if the page is full. Stops adding to `found` once that exceeds `maxCached`. */
+  #addRecords(
+    page: PageFiller,
+    entries: readonly StoreEntry[],
+    moment: number,
+    found: FoundRecord[],
+    maxCached: number,
+  ): boolean {
+    for (const [storeKey, record] of entries) {
+      if (page.isFull) return false;
+      const key = userKeyOf(storeKey);
+      const keyHash = hash32(key);
+      if (!page.covers(keyHash)) page.pass(key);
+      else if (!this.known.confirms(key, keyHash, record, moment)) page.addCorrupt(key);
+      else if (!page.add(key, keyHash, record)) return false;
+      else if (found.length <= maxCached && record.length <= MAX_RECORD_BYTES)
+        found.push([key, keyHash, record]);
+    }
+    return page.looksLeft > 0;
   }
 }
 

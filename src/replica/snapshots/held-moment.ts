@@ -145,7 +145,7 @@ export class HeldMoment {
     const from = indexOf(request.gte);
     const to = request.lt.length === 0 ? all.length : indexOf(request.lt);
     const late = all.slice(from, Math.min(to, from + page.looksLeft + 1));
-    const cursor = (this.#view as StoreView).cursor(page.rest);
+    const cursor = (this.#view as StoreView).cursor(recordRange(request.gte, request.lt));
     try {
       const filled = (await fill(page, cursor, late)) ? page.end() : page.stop();
       return this.#knownChanges.checked(filled, request);

@@ -224,9 +224,10 @@ describe('a damaged record', () => {
       const soonMs = time.clock.monotonicMs() + 1;
       await applyOne(node, KEY, recordOf(KEY, 3), { deadlineMs: soonMs });
       const deadlineMs = soonMs + 5_000;
+      // None of these caches the record, so the read below finds the damage.
       if (kind === 'write') await applyOne(node, KEY, recordOf(KEY, 3), { deadlineMs });
       else if (kind === 'read') await readOne(node, KEY, 'header', { deadlineMs });
-      else void node.replica.scan(scanOf(), deadlineMs);
+      else void node.replica.scan(scanOf({ asDigest: true }), deadlineMs);
       await time.runReady();
       await spoil(recordOf(KEY, 3));
       await readOne(node, KEY, 'record', { deadlineMs: soonMs });

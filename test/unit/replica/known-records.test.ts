@@ -7,7 +7,6 @@ import type { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js'
 import { ChangeTimes } from '../../../src/replica/commit/change-times.js';
 import type { HeldKey } from '../../../src/replica/commit/held-key.js';
 import type { KnownRecords } from '../../../src/replica/commit/known-records.js';
-import { NewKeys } from '../../../src/replica/commit/new-keys.js';
 import type { Snapshots } from '../../../src/replica/snapshots/snapshots.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
@@ -24,7 +23,11 @@ import {
 import { applyOne, bytes, closeReplica, openTestReplica, readOne, recordOf } from './fixtures.js';
 
 const [OLD, NEW] = [recordAt(1), recordAt(2)];
-const NO_END = bytes('');
+const ALL_KEYS = { gte: bytes(''), lt: bytes(''), reverse: false };
+
+function loadKeys(known: KnownRecords, keys: readonly Uint8Array[]): Promise<void> {
+  return known.sortedKeys.load(ALL_KEYS, async () => ({ keys, isComplete: true }));
+}
 
 /** Memory over an empty store, after its walk. */
 async function walked() {
@@ -96,14 +99,13 @@ describe('memory', () => {
     expect([recalled(known), known.index.size]).toEqual([headerOf(OLD), 1]);
   });
 
-  test('notes only keys that are new, and counts them as seen once they are on disk', async () => {
+  test('lists a new key until it is removed', async () => {
     const { known } = await walked();
-    const before = known.newKeys.moment;
+    await loadKeys(known, []);
     commit(known, heldOf(undefined, OLD));
-    const after = known.newKeys.moment;
-    commit(known, heldOf(OLD, NEW));
-    const mayBeNew = (since: number) => known.newKeys.mayBeWithin(KEY, NO_END, since);
-    expect([before, after].map(mayBeNew)).toEqual([true, false]);
+    expect(known.sortedKeys.read(ALL_KEYS, 9)?.keys).toEqual([Uint8Array.from(KEY)]);
+    known.removed(KEY, KEY_HASH, headerOf(OLD));
+    expect(known.sortedKeys.read(ALL_KEYS, 9)?.keys).toEqual([]);
   });
 
   test.each([
@@ -121,9 +123,9 @@ describe('memory', () => {
   test('learns a record that was read, and keeps its successor', async () => {
     const { known } = await walked();
     known.learn(KEY, KEY_HASH, OLD, known.moment);
-    const place = known.placeOf(KEY, KEY_HASH);
+    const first = known.record(KEY, KEY_HASH);
     known.learn(KEY, KEY_HASH, OLD, known.moment);
-    expect([known.recordAt(place), known.placeOf(KEY, KEY_HASH)]).toEqual([OLD, place]);
+    expect([first, known.record(KEY, KEY_HASH)?.byteOffset]).toEqual([OLD, first?.byteOffset]);
     commit(known, heldOf(OLD, NEW));
     expect(known.record(KEY, KEY_HASH)).toEqual(NEW);
   });
@@ -250,11 +252,12 @@ describe('when the disk may have changed', () => {
     ['rebuild', 'any key', false],
   ] as const)('by %s, memory distrusts what it knew of %s', async (event, scope, keepsTrees) => {
     const { known } = await withRecord();
-    const [{ moment }, since] = [known, known.newKeys.moment];
+    const { moment } = known;
+    await loadKeys(known, [KEY]);
     EVENTS[event](known);
     expect([recalled(known), known.isUnchanged(KEY_HASH, moment)]).toEqual(['unknown', false]);
     expect(known.isUnchanged(KEY_HASH + 1, moment)).toBe(scope === 'one key');
-    expect(known.newKeys.mayBeWithin(bytes('x'), NO_END, since)).toBe(scope === 'any key');
+    expect(known.sortedKeys.read(ALL_KEYS, 1) === undefined).toBe(scope === 'any key');
     expect(known.trees.ready).toBe(keepsTrees);
     // After a failed commit, not even new reads are trusted until the store is opened again.
     expect(known.isUnchanged(KEY_HASH, known.moment)).toBe(event !== 'clear');
@@ -294,30 +297,6 @@ describe('when the disk may have changed', () => {
       expect(known.corrupt.size).toBe(0);
     }
     for (const told of [letGoAll, buffer.repaired, buffer.end]) expect(told).toHaveBeenCalledOnce();
-  });
-});
-
-describe('new keys', () => {
-  test.each([
-    ['b', 'd', true],
-    ['c', '', true],
-    ['a', 'c', false],
-    ['d', '', false],
-  ])('such as c lie in the range from "%s" to "%s": %s', (gte, lt, isWithin) => {
-    const keys = new NewKeys();
-    keys.add(bytes('b'));
-    keys.wrote();
-    keys.add(bytes('c'));
-    expect(keys.mayBeWithin(bytes(gte), bytes(lt), keys.moment)).toBe(isWithin);
-  });
-
-  test('may lie anywhere once there are too many, or they are forgotten', () => {
-    const keys = new NewKeys();
-    const mayBeWithin = (since: number) => keys.mayBeWithin(bytes('x'), NO_END, since);
-    for (let i = 0; i <= 1_024; i++) keys.add(KEY);
-    expect([0, 1].map(mayBeWithin)).toEqual([true, false]);
-    keys.forget();
-    expect([1_025, keys.moment].map(mayBeWithin)).toEqual([true, false]);
   });
 });
 

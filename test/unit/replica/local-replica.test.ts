@@ -48,8 +48,10 @@ function keysOf(page: ReplicaPage): string[] {
   return page.entries.map((entry) => Buffer.from(entry.key).toString());
 }
 
-async function pageOf({ replica }: TestReplica, choices: Partial<ReplicaScan> = {}) {
-  const page = await replica.scan(scanOf(choices), Number.POSITIVE_INFINITY);
+async function pageOf({ replica, time }: TestReplica, choices: Partial<ReplicaScan> = {}) {
+  const answer = replica.scan(scanOf(choices), Number.POSITIVE_INFINITY);
+  await time.runReady();
+  const page = await answer;
   if (page.kind !== 'page') throw new Error(page.message);
   return page;
 }

@@ -14,9 +14,7 @@ import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
 import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { INDEX_BYTES_A_KEY } from '../../../src/replica/cache/key-index.js';
-import { KeyList, KeyLists } from '../../../src/replica/cache/key-lists.js';
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';
-import { NewKeys } from '../../../src/replica/commit/new-keys.js';
 import { RangeScans } from '../../../src/replica/reads/range-scan.js';
 import { Trees } from '../../../src/replica/merkle/trees.js';
 import { seededRandom } from '../../support/seeded-random.js';
@@ -158,8 +156,8 @@ describe('a record that has been read', () => {
     await applyOne(first, KEY, recordOf(KEY, 1));
     await closeReplica(first);
     const node = await openTestReplica(disk);
-    // A scan is cached only when it is repeated.
-    await pageOf(node);
+    // The scan below has its keys in memory, and reads only the record.
+    await pageOf(node, { asDigest: true });
     const arrive = closeGate(disk, 'lateRead');
     const read = readCall(KEY);
     if (how === 'read') node.replica.read(read, 0, 'record');
@@ -263,17 +261,87 @@ test('a longer page replaces the cached one', async () => {
   expect((await node.replica.status()).storeReads).toBe(storeReads);
 });
 
-test('cached ranges without keys are dropped like others if there are too many', () => {
-  const lists = new KeyLists(new NewKeys());
-  const ranges = Array.from({ length: 20_000 }, (_, i) => ({
-    gte: bytes(`queue/${i}/`),
-    lt: bytes(`queue/${i}0`),
-    reverse: false,
-  }));
-  for (const range of ranges) lists.keep(hash32(range.gte), new KeyList(range, [], true, 0));
-  const kept = ranges.filter((range) => lists.find(hash32(range.gte), range) !== undefined);
-  expect(kept.length).toBeLessThan(2_000);
-  expect(kept.at(-1)).toBe(ranges.at(-1));
+const keyAt = (at: number) => bytes(`key/${1_000 + at}`);
+const between = (from: number, to: number) => ({ gte: keyAt(from), lt: keyAt(to) });
+const HEADS = { whole: emptyPartitionSet(), limit: 1_000 };
+
+async function withKeys(count: number, memory = SMALL_MEMORY) {
+  const disk = createFaultyDisk();
+  const node = await openTestReplica(disk, { memory });
+  for (let at = 0; at < count; at++)
+    node.replica.apply(applyCall(keyAt(at), recordOf(keyAt(at), 1)), 0);
+  await node.time.advance(100);
+  const readsOf = async (choices: Partial<ReplicaScan>): Promise<number> => {
+    const reads = () => disk.keysRead + disk.walked.keys + disk.walked.records;
+    const before = reads();
+    const page = await pageOf(node, choices);
+    const after = reads();
+    expect(page).toEqual(await pageOnDisk(disk, node, choices));
+    return after - before;
+  };
+  return { disk, node, readsOf };
+}
+
+describe('a range that has been scanned', () => {
+  test('serves other scans and counts in it without the disk, also after a new key', async () => {
+    const { node, readsOf } = await withKeys(100);
+    expect(await readsOf(between(10, 40))).toBeGreaterThan(0);
+    expect(await readsOf(between(15, 25))).toBe(0);
+    expect(await readsOf({ ...between(20, 30), reverse: true })).toBe(0);
+    const added = bytes('key/1050+');
+    await applyOne(node, added, recordOf(added, 1));
+    expect(await readsOf({ ...between(11, 100), ...HEADS })).toBe(0);
+  });
+
+  test('keeps the records of a long page only if that is repeated', async () => {
+    const { readsOf } = await withKeys(300);
+    const long = { ...between(0, 300), limit: 1_000, maxBytes: 1e6 };
+    await readsOf(long);
+    // The first pass loads 128 keys, and the others are loaded once the records are in memory.
+    expect([await readsOf(long), await readsOf(long), await readsOf(long)]).toEqual([300, 172, 0]);
+  });
+
+  test('fills the record cache with short pages only once a minute', async () => {
+    const { node, readsOf } = await withKeys(100, { ...SMALL_MEMORY, recordBytes: 2_000 });
+    await readsOf(between(0, 80));
+    expect([await readsOf(between(90, 95)), await readsOf(between(91, 95))]).toEqual([5, 4]);
+    await node.time.advance(60_000);
+    expect([await readsOf(between(92, 95)), await readsOf(between(93, 95))]).toEqual([3, 0]);
+  });
+
+  test('is cached beyond the key index only if it is polled', async () => {
+    const memory = { ...SMALL_MEMORY, indexBytes: 50 * INDEX_BYTES_A_KEY };
+    const { readsOf } = await withKeys(100, memory);
+    expect(await readsOf(between(70, 80))).toBe(10);
+    await readsOf(between(70, 80));
+    expect(await readsOf(between(70, 80))).toBe(0);
+  });
+
+  test('names a record that is damaged later', async () => {
+    const { disk, node } = await withKeys(20);
+    await pageOf(node, HEADS);
+    await disk.store
+      .batch()
+      .put(recordKey(keyAt(5)), recordOf(KEY, 1))
+      .commit({ sync: true });
+    for (const choices of [between(1, 20), HEADS]) {
+      const page = await pageOf(node, choices);
+      expect(page).toMatchObject({ corrupt: [hexOf(keyAt(5))] });
+      expect(page).toEqual(await pageOnDisk(disk, node, choices));
+    }
+  });
+
+  test('has a key that damage had hidden as soon as it is repaired', async () => {
+    const { disk, node } = await withKeys(20);
+    const hidden = keyAt(5);
+    await disk.store.batch().del(recordKey(hidden)).commit({ sync: true });
+    await pageOf(node, HEADS);
+    await readOne(node, hidden);
+    const repaired = node.replica.sweeper.repair(hidden, hash32(hidden), recordOf(hidden, 1));
+    await node.time.runReady();
+    expect(await repaired).toBe('replaced');
+    expect(await pageOf(node, HEADS)).toMatchObject({ entries: { length: 20 } });
+  });
 });
 
 test('a horizon hides the header of an expired record, too', async () => {

@@ -1,0 +1,105 @@
+import { copyOf } from '../../core/bytes.js';
+import { readU16, writeU16 } from '../../core/records/version.js';
+
+/** The length of each key is stored before it. Keys have at most 4,096 bytes. */
+const LENGTH_BYTES = 2;
+/** A block has room for half as many keys again, and for at least this many short ones. */
+const MIN_SPARE_KEYS = 32;
+const SHORT_KEY_BYTES = 32;
+/** The objects of a block on the JavaScript heap. */
+const OVERHEAD_BYTES = 1_024;
+
+/**
+ * The keys of one range, in a buffer of fixed size. New keys are appended, and only their offsets
+ * are kept sorted. So an insertion moves no key, and a view of a key stays valid forever.
+ */
+export class KeyBlock {
+  readonly gte: Uint8Array;
+  /** Empty if the range has no end. */
+  lt: Uint8Array;
+  length = 0;
+  /** Whether a scan has read the block. */
+  isRead = false;
+  /** The memory that the block takes. It never changes. */
+  readonly bytes: number;
+  readonly #buffer: ArrayBuffer;
+  readonly #data: Uint8Array;
+  readonly #offsets: Uint32Array;
+  #end = 0;
+
+  /** `usedMs`: when it was made or last read. `keys` must be sorted and distinct. */
+  constructor(
+    gte: Uint8Array,
+    lt: Uint8Array,
+    keys: readonly Uint8Array[],
+    public usedMs: number,
+  ) {
+    this.gte = copyOf(gte);
+    this.lt = copyOf(lt);
+    const keyBytes = keys.reduce((sum, key) => sum + LENGTH_BYTES + key.length, 0);
+    const slots = keys.length + Math.max(keys.length >> 1, MIN_SPARE_KEYS);
+    const dataBytes = keyBytes + Math.max(keyBytes >> 1, MIN_SPARE_KEYS * SHORT_KEY_BYTES);
+    this.#buffer = new ArrayBuffer(dataBytes);
+    this.#data = new Uint8Array(this.#buffer);
+    this.#offsets = new Uint32Array(slots);
+    this.bytes = OVERHEAD_BYTES + gte.length + lt.length + dataBytes + this.#offsets.byteLength;
+    for (const key of keys) this.#offsets[this.length++] = this.#append(key);
+  }
+
+  keyAt(index: number): Uint8Array {
+    const offset = this.#offsets[index] as number;
+    return new Uint8Array(this.#buffer, offset + LENGTH_BYTES, readU16(this.#data, offset));
+  }
+
+  /** The index of the first key that is not below `key`. */
+  indexFrom(key: Uint8Array): number {
+    let low = 0;
+    for (let high = this.length; low < high;) {
+      const middle = (low + high) >>> 1;
+      if (this.#compare(middle, key) < 0) low = middle + 1;
+      else high = middle;
+    }
+    return low;
+  }
+
+  /** Returns false if the key is new and there is no room for it. */
+  add(key: Uint8Array): boolean {
+    const index = this.indexFrom(key);
+    if (this.#isAt(index, key)) return true;
+    const fits = this.#end + LENGTH_BYTES + key.length <= this.#data.length;
+    if (!fits || this.length === this.#offsets.length) return false;
+    this.#offsets.copyWithin(index + 1, index, this.length++);
+    this.#offsets[index] = this.#append(key);
+    return true;
+  }
+
+  remove(key: Uint8Array): void {
+    const index = this.indexFrom(key);
+    if (this.#isAt(index, key)) this.#offsets.copyWithin(index, index + 1, this.length--);
+  }
+
+  #append(key: Uint8Array): number {
+    const offset = this.#end;
+    writeU16(this.#data, offset, key.length);
+    this.#data.set(key, offset + LENGTH_BYTES);
+    this.#end += LENGTH_BYTES + key.length;
+    return offset;
+  }
+
+  #isAt(index: number, key: Uint8Array): boolean {
+    return index < this.length && this.#compare(index, key) === 0;
+  }
+
+  /** As `compareKeys(this.keyAt(index), key)`, without allocating a view. */
+  #compare(index: number, key: Uint8Array): number {
+    const data = this.#data;
+    const offset = this.#offsets[index] as number;
+    const length = readU16(data, offset);
+    const shared = Math.min(length, key.length);
+    for (let i = 0, at = offset + LENGTH_BYTES; i < shared; i++, at++) {
+      const difference = (data[at] as number) - (key[i] as number);
+      if (difference !== 0) return difference;
+    }
+    return length - key.length;
+  }
+}

@@ -1,0 +1,264 @@
+import { copyOf, NO_BYTES } from '../../core/bytes.js';
+import { compareKeys, isBelow, keyAfter } from '../../core/scans/key-range.js';
+import type { ReplicaScan } from '../../io/messages/peer.js';
+import type { Clock } from '../../io/ports/clock.js';
+import { MAX_KEY_BYTES } from './fingerprint.js';
+import { KeyBlock } from './key-block.js';
+
+/** A block that overflows is split if its keys have more bytes than this, or else only renewed. */
+const SPLIT_BYTES = 16 * 1024;
+/** A cache with less free memory than this is full. Few blocks are larger. */
+const MIN_FREE_BYTES = 256 * 1024;
+/** A full cache still admits new blocks in place of those that were not read for this long. */
+const IDLE_MS = 60_000;
+
+/** An empty `lt` has no end. The range *starts* at `gte`, or at `lt` if it is reversed. */
+export type KeyRange = Pick<ReplicaScan, 'gte' | 'lt' | 'reverse'>;
+
+/** The first keys of a range, in its direction and without a gap. */
+export interface KeyRun {
+  readonly keys: readonly Uint8Array[];
+  /** What follows these keys; undefined if the range ends with them. */
+  readonly rest: KeyRange | undefined;
+}
+
+/** The keys that a load has read from the start of its range, in its direction. */
+export interface LoadedKeys {
+  readonly keys: readonly Uint8Array[];
+  /** The range has no other keys. If false, there must be at least one. */
+  readonly isComplete: boolean;
+}
+
+/**
+ * The keys of the ranges that have been scanned, in sorted blocks that do not overlap. A block has
+ * every key of its range that is on disk or is being written. It may also have keys that are gone.
+ *
+ * Only scans load blocks, so writes to other ranges cost next to nothing. For the same reason a
+ * block that overflows is dropped, unless a scan has read it since it was made.
+ */
+export class SortedKeys {
+  /** The memory that the blocks take. */
+  bytes = 0;
+  readonly #blocks: KeyBlock[] = [];
+  /** The same blocks, least recently read first. */
+  readonly #byUse = new Set<KeyBlock>();
+  /** For each load in progress, the added keys that its cursor may not see. */
+  readonly #loads = new Set<Uint8Array[]>();
+  /** The new keys of the batch that is being written. */
+  #writing: readonly Uint8Array[] = [];
+
+  constructor(
+    private readonly clock: Clock,
+    private readonly maxBytes: () => number,
+  ) {}
+
+  /** Whether another block would displace none that is in use. */
+  get hasRoom(): boolean {
+    if (this.bytes + MIN_FREE_BYTES <= this.maxBytes()) return true;
+    const [oldest] = this.#byUse;
+    return oldest !== undefined && this.clock.monotonicMs() - oldest.usedMs >= IDLE_MS;
+  }
+
+  /** Up to `count` keys from the block in which the range starts; undefined if there is none. */
+  read(range: KeyRange, count: number): KeyRun | undefined {
+    const { gte, lt, reverse } = range;
+    const block = this.#blocks[this.#indexOfStart(range)];
+    if (block === undefined || !holdsStart(block, range)) return undefined;
+    block.isRead = true;
+    block.usedMs = this.clock.monotonicMs();
+    this.#byUse.delete(block);
+    this.#byUse.add(block);
+
+    const from = block.indexFrom(gte);
+    const to = lt.length === 0 ? block.length : block.indexFrom(lt);
+    const keys: Uint8Array[] = [];
+    const length = Math.min(to - from, count);
+    for (let i = 0; i < length; i++) keys.push(block.keyAt(reverse ? to - 1 - i : from + i));
+    if (length < to - from) return { keys, rest: rangeAfter(range, keys.at(-1) as Uint8Array) };
+    const rest = reverse ? { gte, lt: block.gte, reverse } : { gte: block.lt, lt, reverse };
+    const isLast = reverse
+      ? compareKeys(block.gte, gte) <= 0
+      : block.lt.length === 0 || !isBelow(block.lt, lt);
+    return { keys, rest: isLast ? undefined : rest };
+  }
+
+  /**
+   * Loads the block in which `range` starts. `readStore` gets the range from there to the next
+   * block, and may read any part of it, or give up.
+   */
+  async load(
+    range: KeyRange,
+    readStore: (gap: KeyRange) => Promise<LoadedKeys | undefined>,
+  ): Promise<void> {
+    const gap = this.#gapAt(range);
+    if (gap === undefined) return;
+    const added = this.#writing.map(copyOf);
+    this.#loads.add(added);
+    try {
+      const loaded = await readStore(gap);
+      if (loaded !== undefined && this.#loads.has(added)) this.#insert(gap, loaded, added);
+    } finally {
+      this.#loads.delete(added);
+    }
+  }
+
+  /** Call this with the new keys of a batch before it is written, and {@link wrote} afterwards. */
+  willWrite(keys: readonly Uint8Array[]): void {
+    this.#writing = keys;
+    for (const key of keys) this.add(key);
+  }
+
+  wrote(): void {
+    this.#writing = [];
+    // The key index may have grown, which lowers the limit.
+    this.#evict();
+  }
+
+  /** The key may be on disk. */
+  add(key: Uint8Array): void {
+    // Only damage makes such a key. No block can hold it, so its range must be read from the store.
+    if (key.length > MAX_KEY_BYTES) return this.invalidate(key);
+    for (const added of this.#loads) added.push(copyOf(key));
+    const index = this.#indexOf(key);
+    if (index >= 0 && !(this.#blocks[index] as KeyBlock).add(key)) this.#overflow(index, key);
+  }
+
+  /** The key is no longer on disk. */
+  remove(key: Uint8Array): void {
+    const index = this.#indexOf(key);
+    if (index < 0) return;
+    (this.#blocks[index] as KeyBlock).remove(key);
+    this.#mergeIfEmpty(index);
+  }
+
+  /** Drops the block whose range has this key. */
+  invalidate(key: Uint8Array): void {
+    const index = this.#indexOf(key);
+    if (index >= 0) this.#drop(index);
+  }
+
+  /** Drops all blocks, and the results of the loads in progress. */
+  clear(): void {
+    this.#blocks.length = this.bytes = 0;
+    this.#byUse.clear();
+    this.#loads.clear();
+    this.#writing = [];
+  }
+
+  #insert(asked: KeyRange, { keys, isComplete }: LoadedKeys, added: readonly Uint8Array[]): void {
+    // Another load may have filled a part of the gap meanwhile.
+    const gap = this.#gapAt(asked);
+    if (gap === undefined) return;
+    const read = isComplete ? asked : rangeThrough(asked, keys.at(-1) as Uint8Array);
+    const gte = compareKeys(gap.gte, read.gte) > 0 ? gap.gte : read.gte;
+    const lt = gap.lt.length > 0 && isBelow(gap.lt, read.lt) ? gap.lt : read.lt;
+    const isWithin = (key: Uint8Array) => compareKeys(key, gte) >= 0 && isBelow(key, lt);
+    const within = keys.filter(isWithin);
+    if (asked.reverse) within.reverse();
+    const block = new KeyBlock(gte, lt, within, this.clock.monotonicMs());
+    if (!added.filter(isWithin).every((key) => block.add(key))) return;
+
+    const index = this.#countUpTo(gte);
+    this.#put(index, block);
+    this.#mergeIfEmpty(index);
+    this.#evict();
+  }
+
+  /** The block at `index` has no room for the new `key`. */
+  #overflow(index: number, key: Uint8Array): void {
+    const block = this.#blocks[index] as KeyBlock;
+    this.#drop(index);
+    if (!block.isRead) return;
+    const keys = Array.from({ length: block.length }, (_, at) => block.keyAt(at));
+    keys.splice(block.indexFrom(key), 0, key);
+    const nowMs = this.clock.monotonicMs();
+    const isLarge = keys.length > 1 && keys.reduce((sum, one) => sum + one.length, 0) > SPLIT_BYTES;
+    const upper = isLarge ? keys.splice(keys.length >> 1) : [];
+    const [middle] = upper;
+    this.#put(index, new KeyBlock(block.gte, middle ?? block.lt, keys, nowMs));
+    if (middle !== undefined) this.#put(index + 1, new KeyBlock(middle, block.lt, upper, nowMs));
+    this.#evict();
+  }
+
+  #put(index: number, block: KeyBlock): void {
+    this.#blocks.splice(index, 0, block);
+    this.#byUse.add(block);
+    this.bytes += block.bytes;
+  }
+
+  /** Otherwise the scans of a queue would pass ever more empty blocks. */
+  #mergeIfEmpty(index: number): void {
+    const block = this.#blocks[index];
+    if (block?.length !== 0) return;
+    const before = this.#blocks[index - 1];
+    if (before === undefined || compareKeys(before.lt, block.gte) !== 0) return;
+    before.lt = block.lt;
+    this.#drop(index);
+  }
+
+  #evict(): void {
+    while (this.bytes > this.maxBytes()) {
+      const [oldest] = this.#byUse;
+      this.invalidate((oldest as KeyBlock).gte);
+    }
+  }
+
+  #drop(index: number): void {
+    const [block] = this.#blocks.splice(index, 1) as [KeyBlock];
+    this.#byUse.delete(block);
+    this.bytes -= block.bytes;
+  }
+
+  /** The range from the start of `range` to the next block; undefined if it starts in a block. */
+  #gapAt(range: KeyRange): KeyRange | undefined {
+    const { gte, lt, reverse } = range;
+    const index = this.#indexOfStart(range);
+    const before = this.#blocks[index];
+    if (before !== undefined && holdsStart(before, range)) return undefined;
+    return reverse
+      ? { gte: before?.lt ?? NO_BYTES, lt, reverse }
+      : { gte, lt: this.#blocks[index + 1]?.gte ?? NO_BYTES, reverse };
+  }
+
+  /** The only block in which the range can start, or -1. */
+  #indexOfStart({ gte, lt, reverse }: KeyRange): number {
+    if (!reverse) return this.#countUpTo(gte) - 1;
+    if (lt.length === 0) return this.#blocks.length - 1;
+    const index = this.#countUpTo(lt) - 1;
+    const block = this.#blocks[index];
+    return block !== undefined && compareKeys(block.gte, lt) === 0 ? index - 1 : index;
+  }
+
+  /** The block whose range has this key, or -1. */
+  #indexOf(key: Uint8Array): number {
+    const index = this.#countUpTo(key) - 1;
+    return index >= 0 && isBelow(key, (this.#blocks[index] as KeyBlock).lt) ? index : -1;
+  }
+
+  /** How many blocks begin at or before `key`. */
+  #countUpTo(key: Uint8Array): number {
+    let low = 0;
+    for (let high = this.#blocks.length; low < high;) {
+      const middle = (low + high) >>> 1;
+      if (compareKeys((this.#blocks[middle] as KeyBlock).gte, key) <= 0) low = middle + 1;
+      else high = middle;
+    }
+    return low;
+  }
+}
+
+/** For a block that begins before the start of the range: whether it reaches that far. */
+function holdsStart(block: KeyBlock, { gte, lt, reverse }: KeyRange): boolean {
+  if (!reverse) return isBelow(gte, block.lt);
+  return block.lt.length === 0 || !isBelow(block.lt, lt);
+}
+
+/** The part of the range that follows `key` in its direction. */
+export function rangeAfter({ gte, lt, reverse }: KeyRange, key: Uint8Array): KeyRange {
+  return reverse ? { gte, lt: key, reverse } : { gte: keyAfter(key), lt, reverse };
+}
+
+/** The part of the range from its start up to and including `key`. */
+function rangeThrough({ gte, lt, reverse }: KeyRange, key: Uint8Array): KeyRange {
+  return reverse ? { gte: key, lt, reverse } : { gte, lt: keyAfter(key), reverse };
+}

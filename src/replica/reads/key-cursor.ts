@@ -1,0 +1,58 @@
+import { compareKeys } from '../../core/scans/key-range.js';
+import type { Store, StoreCursor } from '../../io/ports/store.js';
+import type { KeyIndex } from '../cache/key-index.js';
+import type { KeyRange } from '../cache/sorted-keys.js';
+import { recordRange, userKeyOf } from '../store/layout.js';
+
+/**
+ * LevelDB passes over the values even if it returns only keys, and cannot stop by their size. So a
+ * read asks for as many keys as would fit these bounds if each record were the largest of the store.
+ */
+const FIRST_READ_BYTES = 2 * 1024 * 1024;
+const MAX_READ_BYTES = 64 * 1024 * 1024;
+
+/** Reads the keys of a range from the store, without their records. */
+export class KeyCursor {
+  readonly #cursor: StoreCursor;
+  readonly #direction: 1 | -1;
+  #readBytes = FIRST_READ_BYTES;
+  #last: Uint8Array | undefined;
+
+  constructor(
+    store: Store,
+    private readonly index: KeyIndex,
+    { gte, lt, reverse }: KeyRange,
+  ) {
+    const range = recordRange(gte, lt);
+    this.#cursor = store.cursor({
+      gte: range.gte,
+      lt: range.lt,
+      reverse,
+      values: false,
+      snapshot: false,
+    });
+    this.#direction = reverse ? -1 : 1;
+  }
+
+  /**
+   * Up to `count` keys, and none at the end. Undefined if they are out of order: damage can turn one
+   * key into another that the index has, and only the record's checksum tells which.
+   */
+  async next(count: number): Promise<Uint8Array[] | undefined> {
+    const fitting = Math.ceil(this.#readBytes / this.index.largest);
+    this.#readBytes = Math.min(2 * this.#readBytes, MAX_READ_BYTES);
+    const entries = await this.#cursor.next(Math.min(count, fitting));
+    const keys = entries.map((entry) => userKeyOf(entry[0]));
+    for (const key of keys) {
+      if (this.#last !== undefined && this.#direction * compareKeys(key, this.#last) <= 0)
+        return undefined;
+      this.#last = key;
+    }
+    return keys;
+  }
+
+  /** Rejects with a StoreError if the cursor has skipped a damaged block. */
+  close(): Promise<void> {
+    return this.#cursor.close();
+  }
+}

@@ -1,0 +1,74 @@
+import { hash32 } from '../../core/records/hash.js';
+import { compareKeys, isBelow } from '../../core/scans/key-range.js';
+import { StoreError, type Store } from '../../io/ports/store.js';
+import { MAX_KEY_BYTES } from '../cache/fingerprint.js';
+import type { KeyRange, LoadedKeys } from '../cache/sorted-keys.js';
+import type { KnownRecords } from '../commit/known-records.js';
+import { KeyCursor } from './key-cursor.js';
+import { MAX_READ_BYTES } from './page-filler.js';
+
+/** The first read of a load is short, because the records may be large. */
+const FIRST_KEYS = 32;
+const GROWTH = 4;
+/** A load ends at either of these bounds. */
+const MAX_KEYS = 1_024;
+const MAX_BLOCK_BYTES = 64 * 1024;
+/** For later scans, a load reads at least this many keys, or over this many bytes of records. */
+const READ_AHEAD_KEYS = 128;
+const READ_AHEAD_BYTES = 32 * 1024;
+
+/**
+ * Loads a block of `known.sortedKeys` from the start of `range` on, with up to `wanted` of its keys,
+ * or more by reading ahead. After a sign of damage it loads nothing, and leaves it to the page to
+ * report the damage if that lies in its range.
+ */
+export async function loadKeys(
+  store: Store,
+  known: KnownRecords,
+  range: KeyRange,
+  wanted: number,
+): Promise<void> {
+  try {
+    await known.sortedKeys.load(range, async (gap) => {
+      const cursor = new KeyCursor(store, known.index, gap);
+      try {
+        return await readKeys(cursor, known, range, wanted);
+      } finally {
+        await cursor.close();
+      }
+    });
+  } catch (error) {
+    if (!(error instanceof StoreError)) throw error;
+  }
+}
+
+async function readKeys(
+  cursor: KeyCursor,
+  known: KnownRecords,
+  range: KeyRange,
+  wanted: number,
+): Promise<LoadedKeys | undefined> {
+  const keys: Uint8Array[] = [];
+  let keyBytes = 0;
+  let recordBytes = 0;
+  while (keys.length < MAX_KEYS && keyBytes < MAX_BLOCK_BYTES && recordBytes < MAX_READ_BYTES) {
+    const total = Math.min(Math.max(GROWTH * keys.length, FIRST_KEYS), MAX_KEYS);
+    const read = await cursor.next(total - keys.length);
+    if (read === undefined) return undefined;
+    if (read.length === 0) return { keys, isComplete: true };
+    for (const key of read) {
+      if (key.length > MAX_KEY_BYTES) return undefined;
+      const bytes = known.index.bytesOf(key);
+      // Such a key is garbled, or has just been removed.
+      if (bytes === undefined && known.isAbsent(key, hash32(key))) return undefined;
+      keys.push(key);
+      keyBytes += key.length;
+      recordBytes += key.length + (bytes ?? 0);
+    }
+    const last = keys.at(-1) as Uint8Array;
+    const isInRange = compareKeys(last, range.gte) >= 0 && isBelow(last, range.lt);
+    if (isInRange && keys.length < wanted) continue;
+    if (keys.length >= READ_AHEAD_KEYS || recordBytes >= READ_AHEAD_BYTES) break;
+  }
+  return { keys, isComplete: false };
+}

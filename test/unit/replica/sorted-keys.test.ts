@@ -1,0 +1,170 @@
+import * as fc from 'fast-check';
+import { expect, test } from 'vitest';
+import { SortedKeys, type KeyRange } from '../../../src/replica/cache/sorted-keys.js';
+import { createVirtualTime } from '../../support/virtual-time.js';
+import { bytes } from './fixtures.js';
+
+const text = (key: Uint8Array) => Buffer.from(key).toString();
+
+function rangeOf(gte: string, lt = '', reverse = false): KeyRange {
+  return { gte: bytes(gte), lt: bytes(lt), reverse };
+}
+
+/** The model: the keys of a range, in its direction. */
+function keysIn(keys: Iterable<string>, range: KeyRange): string[] {
+  const [gte, lt] = [text(range.gte), text(range.lt)];
+  const within = [...new Set(keys)].filter((key) => key >= gte && (lt === '' || key < lt)).sort();
+  return range.reverse ? within.reverse() : within;
+}
+
+/** Reads `limit` keys of `disk` now, and returns them when `arrival` resolves. */
+function load(
+  sorted: SortedKeys,
+  disk: Iterable<string>,
+  range: KeyRange,
+  limit: number,
+  arrival?: Promise<void>,
+): Promise<void> {
+  return sorted.load(range, async (gap) => {
+    const keys = keysIn(disk, gap);
+    await arrival;
+    return { keys: keys.slice(0, limit).map(bytes), isComplete: keys.length < limit };
+  });
+}
+
+/** Reads from block to block. `rest` is the part of the range from the first gap on. */
+function readAll(sorted: SortedKeys, range: KeyRange, count = 100) {
+  const keys: string[] = [];
+  let rest: KeyRange | undefined = range;
+  let reads = 0;
+  for (let run; rest !== undefined && (run = sorted.read(rest, count)); reads++) {
+    keys.push(...run.keys.map(text));
+    ({ rest } = run);
+  }
+  return { keys, rest, reads };
+}
+
+test('after any loads, writes and removals, blocks list the keys of a sorted set', async () => {
+  const short = fc.string({
+    unit: fc.constantFrom('\0', 'a', 'b', 'c'),
+    minLength: 1,
+    maxLength: 2,
+  });
+  // Long keys make blocks overflow.
+  const key = fc.oneof(
+    { weight: 5, arbitrary: short },
+    short.map((start) => start.padEnd(4_000, 'b')),
+  );
+  const bound = fc.oneof(short, fc.constant(''));
+  const range = fc.tuple(bound, bound, fc.boolean()).map((parts) => rangeOf(...parts));
+  const count = fc.integer({ min: 1, max: 6 });
+  const does = fc.oneof(
+    { weight: 3, arbitrary: fc.constantFrom('load', 'load', 'arrive', 'arrive', 'write') },
+    { weight: 1, arbitrary: fc.constantFrom('sync', 'remove', 'remove', 'invalidate', 'fail') },
+  );
+  const steps = fc.array(fc.record({ does, key, range, count }), { minLength: 20, maxLength: 40 });
+  const maxBytes = fc.constantFrom(20_000, Infinity);
+  let listed = 0;
+
+  await fc.assert(
+    fc.asyncProperty(
+      fc.array(key, { minLength: 8 }),
+      steps,
+      maxBytes,
+      async (initial, history, max) => {
+        const sorted = new SortedKeys(createVirtualTime().clock, () => max);
+        const disk = new Set(initial);
+        const loads: (() => Promise<void>)[] = [];
+        /** Removed during a load, which may still bring them. */
+        const stale = new Set<string>();
+        let writing: string[] = [];
+        const sync = () => {
+          for (const written of writing.splice(0)) disk.add(written);
+          sorted.wrote();
+        };
+        for (const step of history) {
+          if (step.does === 'load') {
+            let arrive!: () => void;
+            const arrival = new Promise<void>((resolve) => (arrive = resolve));
+            const done = load(sorted, disk, step.range, step.count, arrival);
+            loads.push(() => (arrive(), done));
+          } else if (step.does === 'arrive') {
+            await loads.splice(step.count % loads.length, 1)[0]?.();
+          } else if (step.does === 'invalidate') {
+            sorted.invalidate(bytes(step.key));
+          } else if (step.does === 'fail') {
+            disk.add(step.key);
+            writing = [];
+            sorted.clear();
+          } else sync();
+          if (step.does === 'write') {
+            writing = [step.key];
+            sorted.willWrite(writing.map(bytes));
+          } else if (step.does === 'remove') {
+            const removed = [...disk][step.count % disk.size] ?? step.key;
+            disk.delete(removed);
+            if (loads.length > 0) stale.add(removed);
+            sorted.remove(bytes(removed));
+          }
+
+          const present = [...disk, ...writing];
+          const { keys, rest } = readAll(sorted, step.range, step.count);
+          const found = keys.filter((one) => present.includes(one) || !stale.has(one));
+          const all = [...found, ...(rest === undefined ? [] : keysIn(present, rest))];
+          expect(all).toEqual(keysIn(present, step.range));
+          expect(sorted.bytes).toBeLessThanOrEqual(max);
+          listed += found.length;
+        }
+      },
+    ),
+    { seed: 1, numRuns: 100 },
+  );
+  expect(listed).toBeGreaterThan(1_000);
+});
+
+test('a full cache has room again once a block has not been read for a minute', async () => {
+  const time = createVirtualTime();
+  let maxBytes = Infinity;
+  const sorted = new SortedKeys(time.clock, () => maxBytes);
+  const disk = ['a', 'b', 'c'];
+  const isLoaded = (key: string) => sorted.read(rangeOf(key), 1) !== undefined;
+  for (const key of ['a', 'b']) await load(sorted, disk, rangeOf(key), 1);
+  maxBytes = sorted.bytes;
+  await time.advance(59_000);
+  expect([isLoaded('a'), sorted.hasRoom]).toEqual([true, false]);
+  await time.advance(1_000);
+  expect(sorted.hasRoom).toBe(true);
+  await load(sorted, disk, rangeOf('c'), 1);
+  expect([sorted.hasRoom, ...disk.map(isLoaded)]).toEqual([false, true, false, true]);
+});
+
+test('a range that is written but no longer scanned gives up its memory', async () => {
+  const sorted = new SortedKeys(createVirtualTime().clock, () => Infinity);
+  await load(sorted, [], rangeOf(''), 1);
+  expect(sorted.bytes).toBeGreaterThan(0);
+  sorted.willWrite(Array.from({ length: 100 }, (_, i) => bytes(`${i}`)));
+  expect(sorted.bytes).toBe(0);
+});
+
+test('a range that is scanned while it grows stays in memory, in blocks of bounded size', async () => {
+  const sorted = new SortedKeys(createVirtualTime().clock, () => Infinity);
+  await load(sorted, [], rangeOf(''), 1);
+  const disk = Array.from({ length: 100 }, (_, i) => `${(i * 37) % 100}`.padEnd(1_000, '.'));
+  for (const key of disk) {
+    readAll(sorted, rangeOf(''));
+    sorted.add(bytes(key));
+  }
+  const { keys, rest, reads } = readAll(sorted, rangeOf('', '', true));
+  expect([keys, rest]).toEqual([disk.sort().reverse(), undefined]);
+  expect(reads).toBeGreaterThan(3);
+});
+
+test('the emptied blocks of a queue become one', async () => {
+  const sorted = new SortedKeys(createVirtualTime().clock, () => Infinity);
+  const disk = Array.from({ length: 20 }, (_, i) => `job/${10 + i}`);
+  const queue = rangeOf('job/');
+  for (let rest; (rest = readAll(sorted, queue).rest);) await load(sorted, disk, rest, 3);
+  expect(readAll(sorted, queue)).toEqual({ keys: disk, reads: 7 });
+  for (const key of disk) sorted.remove(bytes(key));
+  expect(readAll(sorted, queue)).toEqual({ keys: [], reads: 1 });
+});
