@@ -30,6 +30,9 @@ const PAGES = 256;
 /** Up to this many records are a lookup rather than a part of an export, so they are cached. */
 const SHORT_PAGE = 256;
 
+/** Keys that share a longer prefix cost more to compare in JavaScript than to read from LevelDB. */
+const MAX_BOUND_BYTES = 256;
+
 type FoundRecord = [key: Uint8Array, keyHash: number, record: Uint8Array];
 
 /** Why a page has ended: it is full, the range has no more keys, or the deadline has passed. */
@@ -147,11 +150,12 @@ export class RangeScans {
       if (this.clock.monotonicMs() >= deadlineMs) return 'late';
       let run: KeyRun | undefined = sortedKeys.read(range, page.keysWanted);
       if (run === undefined) {
-        const hasRoom = this.#hasAllHeaders && sortedKeys.hasRoom;
-        // Without room, a repeated page still gets a block each time, so a polled range ends up in memory.
-        if (!hasRoom && (!isRepeated || hasLoaded)) return 'no keys';
+        const isWorthwhile =
+          this.#hasAllHeaders && sortedKeys.hasRoom && page.request.gte.length <= MAX_BOUND_BYTES;
+        // Otherwise a repeated page still gets a block each time, so a polled range ends up in memory.
+        if (!isWorthwhile && (!isRepeated || hasLoaded)) return 'no keys';
         // A page of values will have to walk over the records anyway.
-        const wanted = hasRoom && !page.hasValues ? page.keysWanted : 0;
+        const wanted = isWorthwhile && !page.hasValues ? page.keysWanted : 0;
         await loadKeys(this.store, this.known, range, wanted);
         hasLoaded = true;
         run = sortedKeys.read(range, page.keysWanted);
