@@ -1,4 +1,4 @@
-import { NO_BYTES } from '../../core/bytes.js';
+import { hexOf, NO_BYTES } from '../../core/bytes.js';
 import { reachMs } from '../../core/clocks/hlc.js';
 import { KvError } from '../../core/errors.js';
 import { invariant } from '../../core/invariant.js';
@@ -83,6 +83,7 @@ export class Commits {
   /** The attempts that this node has coordinated, by result. `lost` means that a check failed. */
   readonly counts = { committed: 0, lost: 0, aborted: 0 };
   readonly #deletes: SharedDelay;
+  #unusedRandom: Uint8Array = NO_BYTES;
 
   constructor(
     private readonly context: Context,
@@ -97,11 +98,11 @@ export class Commits {
     request: StepwiseRequest,
     { parts, startedWallMs }: TransactionBody,
   ): Promise<NodeAnswer> {
-    const { clock, maxDriftMs, random } = this.context;
+    const { clock, maxDriftMs } = this.context;
     const { key, record } = request.operation;
-    const writerId = random.bytes(8);
+    const writerId = this.#drawWriterId();
     const attempt: Attempt = {
-      id: Buffer.from(writerId).toString('hex'),
+      id: hexOf(writerId),
       decisionKey: decisionKey(key, versionOf(record)),
       startedWallMs,
       parts,
@@ -297,8 +298,7 @@ export class Commits {
    * because the tombstone repeats the chosen decision, as any other round would.
    */
   async deleteDecision(key: Uint8Array, version: Version): Promise<void> {
-    const { clock, random } = this.context;
-    const firstBallot = versionAbove(version, clock.wallMs(), random.bytes(8));
+    const firstBallot = versionAbove(version, this.context.clock.wallMs(), this.#drawWriterId());
     const proposed = { kind: 'applied', version, keys: [] } as const;
     await this.decisions.decide(key, { proposed, firstBallot }, this.#createCleanupScope());
   }
@@ -321,6 +321,14 @@ export class Commits {
     const horizon = horizonVersion(horizonOf?.(partitionOf(hash32(key))) ?? NO_HORIZON);
     const plausibleMs = Math.max(reachMs(clock.wallMs(), maxDriftMs), versionOf(record).wallMs);
     return fresh && horizon.wallMs > plausibleMs ? horizon : undefined;
+  }
+
+  /** Returns 8 random bytes. They are drawn in bulk, because each draw costs about 10 µs. */
+  #drawWriterId(): Uint8Array {
+    const bytes =
+      this.#unusedRandom.length > 0 ? this.#unusedRandom : this.context.random.bytes(512);
+    this.#unusedRandom = bytes.subarray(8);
+    return bytes.subarray(0, 8);
   }
 
   /** Creates a deadline for work that may outlast the request. If it fails, the replicas clean up. */

@@ -313,7 +313,7 @@ function isBelow(record: Uint8Array, ballot: Uint8Array): boolean {
 }
 
 export function copyOfVersion(record: Uint8Array): Uint8Array {
-  return Uint8Array.from(record.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES));
+  return new Uint8Array(record.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES));
 }
 
 function wallOf(ballot: Uint8Array | undefined): number {
