@@ -221,8 +221,12 @@ export class Group<T = unknown, R = unknown> {
    */
   async #asCommit(work: () => Promise<void>): Promise<void> {
     const { connection, deadlineMs } = this.retry;
-    const permit = (this.#permit = new Permit(this.first.arrivedMs, deadlineMs));
-    connection.commits.enter(permit, connection.nowMs());
+    const permit = (this.#permit = new Permit(
+      connection.nowMs(),
+      deadlineMs,
+      this.first.arrivedMs,
+    ));
+    connection.commits.enter(permit, permit.arrivedMs);
     if (permit.state === 'waiting')
       await connection.waitFor(permit, deadlineMs, this.#cancelled.signal);
     if (permit.state === 'outside') return this.calls.forEach((call) => call.refuse());

@@ -22,10 +22,11 @@ import type { StepwiseRequest } from './stepwise-request.js';
  * leaves at most one competitor per node. It enters the queues of all its keys at once, so no later
  * commit takes one of them first, and commits never wait for each other in a circle.
  *
- * It then waits for a permit to run, which goes to the commit that arrived first. A commit that takes over a second can be aborted by the next
- * one on its keys, so a slow node that ran too many at once would finish few of them. The limit
- * therefore starts small, grows with each commit that finishes in time, and halves when one does
- * not. A commit that waits for unresponsive replicas uses no CPU, so it returns its permit early.
+ * It then waits for a permit to run, which goes to the commit that arrived first. A commit that takes
+ * over a second can be aborted by the next one on its keys, so a slow node that ran too many at once
+ * would finish few of them. The limit therefore starts small, grows with each commit that finishes
+ * in time, and halves when one does not. A commit that waits for unresponsive replicas uses no CPU,
+ * so it returns its permit early.
  */
 export class CommitQueue {
   readonly #keys = new KeyWindows<string>({ calls: 1, bytes: Infinity });

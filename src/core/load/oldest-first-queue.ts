@@ -2,14 +2,15 @@ import { SheddingQueue, type Waiter } from './wait-queue.js';
 
 interface Entry<T> {
   readonly call: T;
-  /** Breaks ties between calls that arrived at the same time. */
+  readonly startedMs: number;
+  /** Breaks ties between calls that started at the same time. */
   readonly sequence: number;
   /** The position in the heap. */
   index: number;
 }
 
 /**
- * Serves calls in the order of their `arrivedMs`, whenever they are added. A call that has waited
+ * Serves calls in the order in which they started, whenever they are added. A call that has waited
  * for something else first keeps its position, instead of waiting through the whole queue again.
  */
 export class OldestFirstQueue<T extends Waiter> extends SheddingQueue<T> {
@@ -27,7 +28,8 @@ export class OldestFirstQueue<T extends Waiter> extends SheddingQueue<T> {
   }
 
   add(call: T): void {
-    const entry = { call, sequence: this.#sequence++, index: this.#heap.length };
+    const { startedMs = call.arrivedMs } = call;
+    const entry = { call, startedMs, sequence: this.#sequence++, index: this.#heap.length };
     this.#entries.set(call, entry);
     this.#heap.push(entry);
     this.#restoreOrder(entry);
@@ -72,5 +74,5 @@ export class OldestFirstQueue<T extends Waiter> extends SheddingQueue<T> {
 }
 
 function isBefore(a: Entry<Waiter>, b: Entry<Waiter>): boolean {
-  return (a.call.arrivedMs - b.call.arrivedMs || a.sequence - b.sequence) < 0;
+  return (a.startedMs - b.startedMs || a.sequence - b.sequence) < 0;
 }

@@ -5,6 +5,8 @@ import { GROWTH, OVERLOAD_SLICES, SLICE_MS, WAITING_SHARE } from './tuning.js';
 export interface Waiter {
   readonly arrivedMs: number;
   readonly deadlineMs: number;
+  /** When the call began to wait for anything, if that was before it arrived at this queue. */
+  readonly startedMs?: number;
   /** The call has been taken out of its queue, and will not be served. */
   refuse(): void;
 }

@@ -103,6 +103,7 @@ export class Permit implements Ticket {
   constructor(
     readonly arrivedMs: number,
     readonly deadlineMs: number,
+    readonly startedMs = arrivedMs,
   ) {}
 
   start(): void {
