@@ -23,7 +23,7 @@ export function collectYoungBuffers(): void {
   collect = runInNewContext('globalThis.gc') as typeof collect;
 }
 
-/** Call this with the bytes of each read and write of the store. */
+/** Call this with the bytes of each write to the store, and each read by key. */
 export function countStoreBytes(bytes: number): void {
   uncheckedBytes += bytes;
   if (uncheckedBytes < CHECK_EVERY_BYTES) return;

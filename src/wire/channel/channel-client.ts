@@ -331,17 +331,18 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
 }
 
 /**
- * An estimate of the size of the frame that begins with the call at `from`. It ends at the first large
- * call, whose record takes no room in the writer.
+ * An estimate of the room that the frame from the call at `from` on takes in its writer. The records
+ * of large calls take none.
  */
 function roomFor(queue: readonly OutgoingCall[], from: number): number {
   let bytes = 0;
+  let room = 0;
   for (let i = from; i < queue.length && bytes < FRAME_CUT_BYTES; i++) {
     const { frameBytes } = queue[i] as OutgoingCall;
-    if (frameBytes >= LARGE_RECORD_BYTES) break;
     bytes += frameBytes;
+    if (frameBytes < LARGE_RECORD_BYTES) room += frameBytes;
   }
-  return bytes;
+  return room;
 }
 
 function timeoutToSend(leftMs: number): number {
