@@ -1,6 +1,10 @@
+/** Longer keys are compared natively. For shorter ones, the call would cost more than it saves. */
+export const LONG_KEY_BYTES = 64;
+
 /** Orders keys as the store does: by unsigned bytes, with a prefix before any longer key. */
 export function compareKeys(a: Uint8Array, b: Uint8Array): number {
   const shared = Math.min(a.length, b.length);
+  if (shared > LONG_KEY_BYTES) return Buffer.compare(a, b);
   for (let i = 0; i < shared; i++) {
     const difference = (a[i] as number) - (b[i] as number);
     if (difference !== 0) return difference;

@@ -1,5 +1,6 @@
 import { copyOf } from '../../core/bytes.js';
 import { readU16, writeU16 } from '../../core/records/version.js';
+import { compareKeys, LONG_KEY_BYTES } from '../../core/scans/key-range.js';
 
 /** The length of each key is stored before it. Keys have at most 4,096 bytes. */
 const LENGTH_BYTES = 2;
@@ -18,7 +19,7 @@ export class KeyBlock {
   /** Empty if the range has no end. */
   lt: Uint8Array;
   length = 0;
-  /** Whether a scan has read the block. */
+  /** Whether a scan has read the block since it was made, or last considered for eviction. */
   isRead = false;
   /** The memory that the block takes. It never changes. */
   readonly bytes: number;
@@ -27,13 +28,8 @@ export class KeyBlock {
   readonly #offsets: Uint32Array;
   #end = 0;
 
-  /** `usedMs`: when it was made or last read. `keys` must be sorted and distinct. */
-  constructor(
-    gte: Uint8Array,
-    lt: Uint8Array,
-    keys: readonly Uint8Array[],
-    public usedMs: number,
-  ) {
+  /** `keys` must be sorted and distinct. */
+  constructor(gte: Uint8Array, lt: Uint8Array, keys: readonly Uint8Array[]) {
     this.gte = copyOf(gte);
     this.lt = copyOf(lt);
     const keyBytes = keys.reduce((sum, key) => sum + LENGTH_BYTES + key.length, 0);
@@ -96,6 +92,7 @@ export class KeyBlock {
     const offset = this.#offsets[index] as number;
     const length = readU16(data, offset);
     const shared = Math.min(length, key.length);
+    if (shared > LONG_KEY_BYTES) return compareKeys(this.keyAt(index), key);
     for (let i = 0, at = offset + LENGTH_BYTES; i < shared; i++, at++) {
       const difference = (data[at] as number) - (key[i] as number);
       if (difference !== 0) return difference;

@@ -1,7 +1,6 @@
 import { copyOf, NO_BYTES } from '../../core/bytes.js';
 import { compareKeys, isBelow, keyAfter } from '../../core/scans/key-range.js';
 import type { ReplicaScan } from '../../io/messages/peer.js';
-import type { Clock } from '../../io/ports/clock.js';
 import { MAX_KEY_BYTES } from './fingerprint.js';
 import { KeyBlock } from './key-block.js';
 
@@ -9,8 +8,6 @@ import { KeyBlock } from './key-block.js';
 const SPLIT_BYTES = 16 * 1024;
 /** A cache with less free memory than this is full. Few blocks are larger. */
 const MIN_FREE_BYTES = 256 * 1024;
-/** A full cache still admits new blocks in place of those that were not read for this long. */
-const IDLE_MS = 60_000;
 
 /** An empty `lt` has no end. The range *starts* at `gte`, or at `lt` if it is reversed. */
 export type KeyRange = Pick<ReplicaScan, 'gte' | 'lt' | 'reverse'>;
@@ -34,29 +31,24 @@ export interface LoadedKeys {
  * every key of its range that is on disk or is being written. It may also have keys that are gone.
  *
  * Only scans load blocks, so writes to other ranges cost next to nothing. For the same reason a
- * block that overflows is dropped, unless a scan has read it since it was made.
+ * block that overflows is dropped, unless a scan has read it lately.
  */
 export class SortedKeys {
   /** The memory that the blocks take. */
   bytes = 0;
   readonly #blocks: KeyBlock[] = [];
-  /** The same blocks, least recently read first. */
-  readonly #byUse = new Set<KeyBlock>();
+  /** The index of the block that is the next candidate for eviction. */
+  #hand = 0;
   /** For each load in progress, the added keys that its cursor may not see. */
   readonly #loads = new Set<Uint8Array[]>();
   /** The new keys of the batch that is being written. */
   #writing: readonly Uint8Array[] = [];
 
-  constructor(
-    private readonly clock: Clock,
-    private readonly maxBytes: () => number,
-  ) {}
+  constructor(private readonly maxBytes: () => number) {}
 
-  /** Whether another block would displace none that is in use. */
+  /** Whether another block would displace none. */
   get hasRoom(): boolean {
-    if (this.bytes + MIN_FREE_BYTES <= this.maxBytes()) return true;
-    const [oldest] = this.#byUse;
-    return oldest !== undefined && this.clock.monotonicMs() - oldest.usedMs >= IDLE_MS;
+    return this.bytes + MIN_FREE_BYTES <= this.maxBytes();
   }
 
   /** Up to `count` keys from the block in which the range starts; undefined if there is none. */
@@ -65,9 +57,6 @@ export class SortedKeys {
     const block = this.#blocks[this.#indexOfStart(range)];
     if (block === undefined || !holdsStart(block, range)) return undefined;
     block.isRead = true;
-    block.usedMs = this.clock.monotonicMs();
-    this.#byUse.delete(block);
-    this.#byUse.add(block);
 
     const from = block.indexFrom(gte);
     const to = lt.length === 0 ? block.length : block.indexFrom(lt);
@@ -140,7 +129,6 @@ export class SortedKeys {
   /** Drops all blocks, and the results of the loads in progress. */
   clear(): void {
     this.#blocks.length = this.bytes = 0;
-    this.#byUse.clear();
     this.#loads.clear();
     this.#writing = [];
   }
@@ -155,7 +143,7 @@ export class SortedKeys {
     const isWithin = (key: Uint8Array) => compareKeys(key, gte) >= 0 && isBelow(key, lt);
     const within = keys.filter(isWithin);
     if (asked.reverse) within.reverse();
-    const block = new KeyBlock(gte, lt, within, this.clock.monotonicMs());
+    const block = new KeyBlock(gte, lt, within);
     if (!added.filter(isWithin).every((key) => block.add(key))) return;
 
     const index = this.#countUpTo(gte);
@@ -171,18 +159,16 @@ export class SortedKeys {
     if (!block.isRead) return;
     const keys = Array.from({ length: block.length }, (_, at) => block.keyAt(at));
     keys.splice(block.indexFrom(key), 0, key);
-    const nowMs = this.clock.monotonicMs();
     const isLarge = keys.length > 1 && keys.reduce((sum, one) => sum + one.length, 0) > SPLIT_BYTES;
     const upper = isLarge ? keys.splice(keys.length >> 1) : [];
     const [middle] = upper;
-    this.#put(index, new KeyBlock(block.gte, middle ?? block.lt, keys, nowMs));
-    if (middle !== undefined) this.#put(index + 1, new KeyBlock(middle, block.lt, upper, nowMs));
+    this.#put(index, new KeyBlock(block.gte, middle ?? block.lt, keys));
+    if (middle !== undefined) this.#put(index + 1, new KeyBlock(middle, block.lt, upper));
     this.#evict();
   }
 
   #put(index: number, block: KeyBlock): void {
     this.#blocks.splice(index, 0, block);
-    this.#byUse.add(block);
     this.bytes += block.bytes;
   }
 
@@ -196,16 +182,19 @@ export class SortedKeys {
     this.#drop(index);
   }
 
+  /** Drops blocks that no scan has read since the hand last passed them (the clock algorithm). */
   #evict(): void {
     while (this.bytes > this.maxBytes()) {
-      const [oldest] = this.#byUse;
-      this.invalidate((oldest as KeyBlock).gte);
+      this.#hand %= this.#blocks.length;
+      const block = this.#blocks[this.#hand] as KeyBlock;
+      if (block.isRead) this.#hand++;
+      else this.#drop(this.#hand);
+      block.isRead = false;
     }
   }
 
   #drop(index: number): void {
     const [block] = this.#blocks.splice(index, 1) as [KeyBlock];
-    this.#byUse.delete(block);
     this.bytes -= block.bytes;
   }
 

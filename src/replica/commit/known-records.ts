@@ -72,7 +72,7 @@ export class KnownRecords {
   constructor(
     private readonly store: Store,
     { clock, log, random }: Omit<SystemPorts, 'timers'>,
-    readonly memory: MemoryPlan,
+    private readonly memory: MemoryPlan,
     readonly trees: Trees,
     readonly corrupt: CorruptKeys,
     readonly changeBuffer?: ChangeBuffer,
@@ -80,7 +80,7 @@ export class KnownRecords {
     this.lockAges = new LockAges(clock);
     this.open = new OpenRecords(clock);
     this.index = new KeyIndex(memory.indexBytes, random.bytes(FINGERPRINT_SEED_BYTES));
-    this.sortedKeys = new SortedKeys(clock, () => sortedKeyBytes(this.index.unusedBytes));
+    this.sortedKeys = new SortedKeys(() => sortedKeyBytes(this.index.unusedBytes));
     this.#records = new RecordRing(memory.recordBytes);
     this.storedKeys = new StoredKeys(
       store,

@@ -10,7 +10,6 @@ import type { HorizonTable } from '../tombstones/horizon-table.js';
 import type { KeyRange, KeyRun } from '../cache/sorted-keys.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { recordRange, userKeyOf } from '../store/layout.js';
-import { CacheAllowance } from './cache-allowance.js';
 import { KeyCursor } from './key-cursor.js';
 import { loadKeys } from './load-keys.js';
 import { PageFiller } from './page-filler.js';
@@ -30,9 +29,6 @@ const PAGES = 256;
 /** Up to this many records are a lookup rather than a part of an export, so they are cached. */
 const SHORT_PAGE = 256;
 
-/** Keys that share a longer prefix cost more to compare in JavaScript than to read from LevelDB. */
-const MAX_BOUND_BYTES = 256;
-
 type FoundRecord = [key: Uint8Array, keyHash: number, record: Uint8Array];
 
 /** Why a page has ended: it is full, the range has no more keys, or the deadline has passed. */
@@ -48,7 +44,6 @@ type End = 'full' | 'end' | 'late';
 export class RangeScans {
   readonly #queue: ScanQueue;
   readonly #recall: PageRecall;
-  readonly #allowance: CacheAllowance;
   /** For recent pages the hash of the key where they began, placed by its lowest bits. */
   readonly #recent = new Uint32Array(PAGES);
 
@@ -60,7 +55,6 @@ export class RangeScans {
     private readonly timers: Timers,
   ) {
     this.#queue = new ScanQueue(clock, timers);
-    this.#allowance = new CacheAllowance(clock, known.memory.recordBytes);
     this.#recall = new PageRecall(store, known);
   }
 
@@ -116,8 +110,7 @@ export class RangeScans {
       if (walked !== 'no records') return walked;
     }
     // A range whose keys found no room in memory is unlikely to find room for its records.
-    const hasRoom = end === 'no records' && this.#allowance.isLeft;
-    const maxCached = isRepeated ? ENTRIES_AT_ONCE : hasRoom ? SHORT_PAGE : 0;
+    const maxCached = isRepeated ? ENTRIES_AT_ONCE : end === 'no records' ? SHORT_PAGE : 0;
     return this.#walkRecords(page, maxCached, deadlineMs);
   }
 
@@ -150,8 +143,7 @@ export class RangeScans {
       if (this.clock.monotonicMs() >= deadlineMs) return 'late';
       let run: KeyRun | undefined = sortedKeys.read(range, page.keysWanted);
       if (run === undefined) {
-        const isWorthwhile =
-          this.#hasAllHeaders && sortedKeys.hasRoom && page.request.gte.length <= MAX_BOUND_BYTES;
+        const isWorthwhile = this.#hasAllHeaders && sortedKeys.hasRoom;
         // Otherwise a repeated page still gets a block each time, so a polled range ends up in memory.
         if (!isWorthwhile && (!isRepeated || hasLoaded)) return 'no keys';
         // A page of values will have to walk over the records anyway.
@@ -210,7 +202,6 @@ export class RangeScans {
     // Only now is it sure that the cursor has skipped no damaged block with newer records.
     if (found.length > maxCached) return end;
     for (const one of found) this.known.learn(...one, moment);
-    this.#allowance.use(found.reduce((sum, [, , record]) => sum + record.length, 0));
     return end;
   }
 

@@ -201,6 +201,9 @@ export class Sweeper {
         this.known.forget(key, keyHash);
       } else if (sweep.add(segment, key, record)) {
         onDone.push(this.commit.remove(batch, key, keyHash, record));
+      } else {
+        // Damage may have hidden the key while its block was loaded, and a write may have ended that.
+        this.known.sortedKeys.add(key);
       }
     }
     return () => {

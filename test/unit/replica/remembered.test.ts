@@ -301,14 +301,6 @@ describe('a range that has been scanned', () => {
     expect([await readsOf(long), await readsOf(long), await readsOf(long)]).toEqual([300, 172, 0]);
   });
 
-  test('fills the record cache with short pages only once a minute', async () => {
-    const { node, readsOf } = await withKeys(100, { ...SMALL_MEMORY, recordBytes: 2_000 });
-    await readsOf(between(0, 80));
-    expect([await readsOf(between(90, 95)), await readsOf(between(91, 95))]).toEqual([5, 4]);
-    await node.time.advance(60_000);
-    expect([await readsOf(between(92, 95)), await readsOf(between(93, 95))]).toEqual([3, 0]);
-  });
-
   test('is cached beyond the key index only if it is polled', async () => {
     const memory = { ...SMALL_MEMORY, indexBytes: 50 * INDEX_BYTES_A_KEY };
     const { readsOf } = await withKeys(100, memory);
@@ -329,6 +321,18 @@ describe('a range that has been scanned', () => {
       expect(page).toMatchObject({ corrupt: [hexOf(keyAt(5))] });
       expect(page).toEqual(await pageOnDisk(disk, node, choices));
     }
+  });
+
+  test('has a key that damage had hidden and a write has replaced, after the next scrub', async () => {
+    const { disk, node } = await withKeys(20);
+    const hidden = keyAt(5);
+    await disk.store.batch().del(recordKey(hidden)).commit({ sync: true });
+    await pageOf(node, HEADS);
+    await applyOne(node, hidden, recordOf(hidden, 2));
+    const swept = node.replica.sweeper.sweep(partitionOf(hash32(hidden)), { rests: false });
+    await node.time.runReady();
+    await swept;
+    expect(await pageOf(node, HEADS)).toMatchObject({ entries: { length: 20 } });
   });
 
   test('has a key that damage had hidden as soon as it is repaired', async () => {

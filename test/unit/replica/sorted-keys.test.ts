@@ -1,7 +1,6 @@
 import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { SortedKeys, type KeyRange } from '../../../src/replica/cache/sorted-keys.js';
-import { createVirtualTime } from '../../support/virtual-time.js';
 import { bytes } from './fixtures.js';
 
 const text = (key: Uint8Array) => Buffer.from(key).toString();
@@ -72,7 +71,7 @@ test('after any loads, writes and removals, blocks list the keys of a sorted set
       steps,
       maxBytes,
       async (initial, history, max) => {
-        const sorted = new SortedKeys(createVirtualTime().clock, () => max);
+        const sorted = new SortedKeys(() => max);
         const disk = new Set(initial);
         const loads: (() => Promise<void>)[] = [];
         /** Removed during a load, which may still bring them. */
@@ -122,24 +121,20 @@ test('after any loads, writes and removals, blocks list the keys of a sorted set
   expect(listed).toBeGreaterThan(1_000);
 });
 
-test('a full cache has room again once a block has not been read for a minute', async () => {
-  const time = createVirtualTime();
+test('a full cache drops a block that no scan has read', async () => {
   let maxBytes = Infinity;
-  const sorted = new SortedKeys(time.clock, () => maxBytes);
+  const sorted = new SortedKeys(() => maxBytes);
   const disk = ['a', 'b', 'c'];
   const isLoaded = (key: string) => sorted.read(rangeOf(key), 1) !== undefined;
   for (const key of ['a', 'b']) await load(sorted, disk, rangeOf(key), 1);
   maxBytes = sorted.bytes;
-  await time.advance(59_000);
   expect([isLoaded('a'), sorted.hasRoom]).toEqual([true, false]);
-  await time.advance(1_000);
-  expect(sorted.hasRoom).toBe(true);
   await load(sorted, disk, rangeOf('c'), 1);
-  expect([sorted.hasRoom, ...disk.map(isLoaded)]).toEqual([false, true, false, true]);
+  expect(disk.map(isLoaded)).toEqual([true, false, true]);
 });
 
 test('a range that is written but no longer scanned gives up its memory', async () => {
-  const sorted = new SortedKeys(createVirtualTime().clock, () => Infinity);
+  const sorted = new SortedKeys(() => Infinity);
   await load(sorted, [], rangeOf(''), 1);
   expect(sorted.bytes).toBeGreaterThan(0);
   sorted.willWrite(Array.from({ length: 100 }, (_, i) => bytes(`${i}`)));
@@ -147,7 +142,7 @@ test('a range that is written but no longer scanned gives up its memory', async 
 });
 
 test('a range that is scanned while it grows stays in memory, in blocks of bounded size', async () => {
-  const sorted = new SortedKeys(createVirtualTime().clock, () => Infinity);
+  const sorted = new SortedKeys(() => Infinity);
   await load(sorted, [], rangeOf(''), 1);
   const disk = Array.from({ length: 100 }, (_, i) => `${(i * 37) % 100}`.padEnd(1_000, '.'));
   for (const key of disk) {
@@ -160,7 +155,7 @@ test('a range that is scanned while it grows stays in memory, in blocks of bound
 });
 
 test('the emptied blocks of a queue become one', async () => {
-  const sorted = new SortedKeys(createVirtualTime().clock, () => Infinity);
+  const sorted = new SortedKeys(() => Infinity);
   const disk = Array.from({ length: 20 }, (_, i) => `job/${10 + i}`);
   const queue = rangeOf('job/');
   for (let rest; (rest = readAll(sorted, queue).rest);) await load(sorted, disk, rest, 3);
