@@ -7,6 +7,7 @@ import { SUCCEEDED, type NodeAnswer } from '../../../src/io/messages/link.js';
 import { onStage, type Stage } from '../../sim/stage.js';
 import { upTo } from '../../support/shared-store.js';
 import { FakeCluster, type Behaviour } from '../../unit/client/fake-cluster.js';
+import { withoutGuards } from './interference.js';
 
 function commit(kv: Kv<string>, ...keys: string[]) {
   return keys.reduce((tx, key) => tx.put(key, 'v'), kv.transaction()).commit();
@@ -50,8 +51,9 @@ describe('a transaction keeps its position among the commits of its connection',
   });
 });
 
-/** Plays a scene on three nodes with a round trip of 500 ms between them. */
+/** Plays a scene on three nodes with a round trip of 500 ms between them. A commit takes four. */
 function play(scene: (kv: Kv<string>, stage: Stage) => Promise<void>): Promise<void> {
+  withoutGuards();
   return onStage(3, {}, async (stage) => {
     const kv = await stage.connect();
     for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 250);

@@ -64,6 +64,12 @@ export function withoutEarlyResolution(): void {
   around(Round, 'describeAlmostChosen', () => undefined);
 }
 
+/** All rounds are ordinary ones, as with five replicas. */
+export function withoutGuards(): void {
+  withoutEarlyResolution();
+  around(Round, 'prepare', (prepare) => prepare(false));
+}
+
 /** Stops the next commit when only its first key has the new value. */
 export function halfApplied(): Gate {
   const gate = new Gate();
