@@ -295,6 +295,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   },
   {
     name: 'the bound of the clock is lost in a restart',
+    shownBy: 2,
     laws: ['unique-versions'],
     nodes: 3,
     shape: { ...BUSY, thinkMs: 10, faultGapMs: 50, faultLastsMs: [50], skewMs: 200 },
@@ -304,6 +305,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   },
   {
     name: 'ties are broken differently on each node',
+    shownBy: 2,
     laws: ['equal-replicas'],
     nodes: 3,
     faults: ['delay'],
@@ -391,7 +393,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a write past its deadline is answered as if it had not happened',
     laws: ['failures-have-no-effect'],
-    shownBy: 12,
+    shownBy: 20,
     // An answer at the deadline comes too late for the client, which has given up by then and says
     // unknown.
     coordinator: (coordinator) =>

@@ -88,7 +88,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'an exchange goes one way: one node gives and is given nothing',
     laws: ['fresh-reads', 'equal-replicas'],
-    shownBy: 12,
+    shownBy: 15,
     faults: ['crash', 'cut', 'isolate', 'halves'],
     nodes: 3,
     peer: (peer, { name }) =>
@@ -156,7 +156,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a horizon is committed before replicas were found equal',
     laws: ['fresh-reads', 'safe-tombstone-gc'],
-    shownBy: 115,
+    shownBy: 120,
     faults: ['cut', 'isolate', 'halves', 'disk-fail', 'crash', 'drop'],
     workloads: ['deletes'],
     shape: QUICK_HORIZONS,

@@ -93,7 +93,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a promise is not on disk',
     laws: ['linearizable'],
-    shownBy: 173,
+    shownBy: 184,
     nodes: 3,
     // A node must restart between the prepare and the accept of one round, so it must be quick.
     faults: ['quick-crash'],
@@ -135,7 +135,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   },
   {
     name: 'a replica promises every ballot and keeps to none',
-    shownBy: 19,
+    shownBy: 22,
     laws: ['linearizable'],
     workloads: ['linear'],
     shape: CROWDED,
@@ -147,7 +147,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a replica says that it holds what a coordinator knows, whatever it holds',
     laws: ['linearizable'],
-    shownBy: 3,
+    shownBy: 6,
     workloads: ['linear'],
     shape: CROWDED,
     node({ replica }) {
@@ -188,7 +188,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'a read takes a newer record of a round for what it has found',
     laws: ['monotonic-reads'],
-    shownBy: 35,
+    shownBy: 85,
     workloads: ['linear', 'mixed', 'observers'],
     ...LOSSY,
     peer: (peer) =>
@@ -215,7 +215,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'ballots are used again',
     laws: ['linearizable'],
-    shownBy: 173,
+    shownBy: 187,
     workloads: ['linear'],
     shape: CROWDED,
     node({ replica }) {
@@ -229,7 +229,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     // needs no prepare, and is still promised to that writer.
     name: 'ballots are used again after a restart',
     laws: ['linearizable'],
-    shownBy: 39,
+    shownBy: 41,
     nodes: 3,
     faults: ['quick-crash'],
     workloads: ['linear'],

@@ -124,7 +124,7 @@ function isQuorum(ids: readonly string[], nodes: readonly SimNode[]): boolean {
 export const UPGRADE_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'finalizing does not wait until every member has written its features',
-    shownBy: 3,
+    shownBy: 4,
     laws: ['safe-finalize'],
     faults: ['disk-full'],
     nodes: 3,
