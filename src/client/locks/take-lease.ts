@@ -23,6 +23,7 @@ const MIN_LOOK_MS = 50;
 const TRUST_QUEUE_MS = 10_000;
 
 const WAIT_ADVICE = 'Wait for longer, or try again later.';
+const TOO_SLOW = 'Responses take more than half of its time to live, so it needs a longer ttlMs.';
 
 /** Others hold the lease or wait for it, for longer than the caller wants to wait. */
 export class HeldByOthers extends KvError {}
@@ -162,6 +163,7 @@ class Attempt {
     const { key, ttlMs, minRequestMs = 0 } = this.terms;
     const minMs = Math.max(minRequestMs, MIN_TAKE_MS);
     let expect: Expect<LeaseRecord> | undefined = first;
+    let wasLate = false;
     while (expect !== undefined) {
       const sentAtMs = this.connection.nowMs();
       const confirmedAtMs = this.connection.sleepClock.nowMs();
@@ -180,6 +182,8 @@ class Attempt {
       } else {
         // The answer came so late that little of the lease's time is left. Take it again.
         this.#unknownRequestId = result.requestId;
+        if (wasLate && this.#leftMs <= 0) throw new KvError('TIMED_OUT', TOO_SLOW);
+        wasLate = true;
         expect = { version: result.version };
       }
     }

@@ -2,6 +2,7 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
 import { connect } from '../../../src/index.js';
+import { MAX_RECORD_BYTES } from '../../../src/replica/cache/record-ring.js';
 import { memoryLimitBytes } from '../../../src/io/resources.js';
 import { eventually } from '../../support/eventually.js';
 import { freePorts } from '../../support/ports.js';
@@ -54,9 +55,9 @@ test('a node collects its closed cursors', async () => {
   node.launch('node=$1; shift; exec "$node" --initial-old-space-size=1024 --trace-gc "$@" >&2');
   await cluster.ready();
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
-  await kv.put('key', 'value');
+  // A node would answer the scans from memory if the value were small enough for its cache.
+  await kv.put('key', 'v'.repeat(MAX_RECORD_BYTES));
   node.log = '';
-  // Each range differs, because a node answers a repeated scan from memory.
   for (let round = 0; round < 100; round++) {
     const ranges = Array.from({ length: 32 }, (_, at) => ({ gte: `${round} ${at}` }));
     await Promise.all(ranges.map((range) => kv.scan(range)[Symbol.asyncIterator]().next()));

@@ -97,6 +97,18 @@ test('a write does not abort a transaction that only waits for distant nodes', (
     expect(await one.getMany(['a', 'b'], LINEARIZABLE)).toEqual(['later', 'later']);
   }));
 
+test('a lock whose responses all take most of its time to live fails when its wait is over', () =>
+  onStage(3, {}, async (stage) => {
+    setApart(stage, [CLIENT], NODES);
+    const kv = await stage.connect();
+    const locking = kv.lock('short', { ttlMs: 1.5 * ROUND_TRIP_MS, waitMs: 1_000 });
+    await expect(Promise.race([locking, stage.sleep(5_000)])).rejects.toMatchObject({
+      code: 'TIMED_OUT',
+      message: expect.stringContaining('a longer ttlMs') as string,
+    });
+    expect(await kv.lock('short', { ttlMs: 10_000, waitMs: 1_000 })).toMatchObject({ held: true });
+  }));
+
 test('a waiter for a lock that was passed only because it is far away gets longer turns', async () => {
   const time = createVirtualTime(0);
   const queues = new LockQueues(time, { listeners: new Set() });
