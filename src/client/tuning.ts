@@ -32,7 +32,7 @@ export const CONFLICT_BACKOFF = { baseMs: 8, maxMs: ROUND_BACKOFF.maxMs };
  * The shortest silence after which a node is probed. A coordinator needs time to go around a silent
  * replica. Rounds also wait for each other, and a second attempt at a commit may abort the first.
  */
-export const SILENCE_MS = { plain: 30, linear: 100, commit: 300 };
+export const SILENCE_MS = { plain: 30, linear: 100, commit: 200 };
 /** A node that holds calls open is pinged this often. Watches leave it within three times that. */
 export const HEARTBEAT_MS = 100;
 /** Every node is pinged this often, for its clock, its distance and the member list. */

@@ -5,7 +5,7 @@ import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/p
 import type { Store, StoreBatch } from '../../io/ports/store.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { nextTurn, sleep } from '../../io/ports/timers.js';
-import { Guards, type FindRecord } from '../paxos/guards.js';
+import { Guards, type FindDecision } from '../paxos/guards.js';
 import { PrepareGroup } from '../paxos/prepare-group.js';
 import { writeApplied, type CheckGuard } from './apply.js';
 import type { HeldKey } from './held-key.js';
@@ -270,9 +270,9 @@ export class GroupCommit {
 
   /** A guard may depend on a decision that is in the same batch. Both then reach the disk together. */
   #guardsOf(writes: CommitGroup): CheckGuard {
-    const findRecord: FindRecord = (key, keyHash) =>
-      writes.find(key, keyHash)?.winner ?? this.#known.header(key, keyHash);
-    return (call, guard, holds) => this.guards.check(call, guard, holds, findRecord);
+    const findDecision: FindDecision = (key, keyHash) =>
+      writes.find(key, keyHash)?.winner ?? this.#known.open.findDecision(key);
+    return (call, guard, holds) => this.guards.check(call, guard, holds, findDecision);
   }
 
   /** Adds the calls that are still valid, and looks up their keys. Returns those it had to read. */

@@ -7,8 +7,8 @@ import type { ApplyCall, KeyCall, ReplicaFailure } from '../../io/messages/peer.
 import type { HorizonTable } from '../tombstones/horizon-table.js';
 import { copyOfVersion, preempted, type PromisedBallots } from './promised-ballots.js';
 
-/** Returns the record or header that a key has once the current batch is on disk, if it is known. */
-export type FindRecord = (key: Uint8Array, keyHash: number) => Uint8Array | undefined;
+/** Returns the decision, or its header, that a key has once the current batch is on disk. */
+export type FindDecision = (key: Uint8Array, keyHash: number) => Uint8Array | undefined;
 
 export interface GuardParts {
   readonly horizons: HorizonTable;
@@ -48,12 +48,12 @@ export class Guards {
     call: ApplyCall,
     guard: AcceptGuard,
     holds: Uint8Array | undefined,
-    findRecord: FindRecord,
+    findDecision: FindDecision,
   ): ReplicaFailure | undefined {
     const isMet =
       guard.decisionKey === undefined
         ? this.#completesPromises(call, guard, holds)
-        : this.#completesDecision(call, guard, guard.decisionKey, findRecord);
+        : this.#completesDecision(call, guard, guard.decisionKey, findDecision);
     this.isAnyUnsynced ||= isMet;
     if (isMet) return undefined;
     const { record } = call;
@@ -71,11 +71,11 @@ export class Guards {
     { placementVersion }: ApplyCall,
     guard: AcceptGuard,
     key: Uint8Array,
-    findRecord: FindRecord,
+    findDecision: FindDecision,
   ): boolean {
     const { promises, checkHeld } = this.parts;
     const decision = { key, keyHash: hash32(key), placementVersion };
-    const holds = findRecord(key, decision.keyHash);
+    const holds = findDecision(key, decision.keyHash);
     if (holds === undefined || !haveSameHeader(holds, guard.base)) return false;
     const refusal = checkHeld(decision) ?? promises.checkNotInDoubt(decision);
     return refusal === undefined && this.#isValid(guard, decision.keyHash);
