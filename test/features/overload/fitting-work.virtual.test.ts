@@ -164,7 +164,7 @@ test('a burst of commits is hedged one by one, until the other node has ended on
     for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 50);
     stage.machine(receipt?.coordinator as string).pause();
     const commits = upTo(100).map((n) => kv.transaction().put(`${n}`, 'v').commit());
-    await stage.sleep(700);
+    await Promise.race(commits);
     expect(kv.cluster().hedgedRequests).toBeGreaterThan(0);
     expect(kv.cluster().hedgedRequests).toBeLessThan(20);
     await Promise.all(commits);
