@@ -1,5 +1,5 @@
 import { leasedUntilMs } from '../../core/paxos/ballot-lease.js';
-import { hasIntent, isLeased, versionOf } from '../../core/records/record.js';
+import { isLeased, versionOf } from '../../core/records/record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 
 /** Bounds on what is kept. Beyond them, the oldest keys are dropped. */
@@ -37,8 +37,8 @@ export class ChosenRecords {
     placementVersion = 1,
   ): void {
     this.take(keyName);
-    // Copied, because a view would keep a larger buffer in memory. An intent is taken again soon.
-    const own = hasIntent(record) ? record : new Uint8Array(record);
+    // Copied, because a view would keep a larger buffer in memory.
+    const own = new Uint8Array(record);
     this.#records.set(keyName, { record: own, incarnationsVersion, placementVersion });
     this.#bytes += keyName.length + own.length;
     while (this.#records.size > MAX_RECORDS || this.#bytes > MAX_BYTES) {
