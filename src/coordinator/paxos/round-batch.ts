@@ -52,6 +52,7 @@ export class RoundBatch<Member extends BatchMember> {
   combine(round: Round, prepared: Prepared): Uint8Array | undefined {
     const { leader } = this;
     const { ballot } = prepared;
+    // A request that cannot share its round needs no separate version: it writes at the ballot.
     if (!canBatch(leader.task)) return leader.tryJoin(round, prepared, true)?.record;
     const stamps = this.#stamps.filter(
       (stamp) => compareVersions(stamp, leader.ballotBound.version) > 0,
