@@ -1,16 +1,17 @@
 // The latency of one uncontended caller when zones are 80 ms apart. The caller is in the first zone.
 // Progress goes to standard error, the table to standard output.
 
+import { Option } from 'commander';
 import type { Kv } from '../../src/index.js';
 import { builtCheckout } from '../released/checkout.js';
 import { freePorts } from '../support/ports.js';
 import { TcpProxy } from '../support/tcp-proxy.js';
 import { percentile } from './percentiles.js';
-import { mustExist, someValue } from './speed/callers.js';
+import { mustExist, runCallers, someValue } from './speed/callers.js';
 import { EtcdCluster, etcdVersion, HOW_TO_GET_ETCD, type Steady } from './speed/etcd.js';
 import { benchCommand, wholeFrom } from './speed/flags.js';
 import { machineText } from './speed/machine.js';
-import { markdownTable } from './speed/page.js';
+import { markdownTable, putInPage } from './speed/page.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
 import { VALUE_BYTES } from './speed/rows.js';
@@ -30,7 +31,8 @@ interface Layout {
 }
 
 const ROUND_TRIP_MS = 80;
-const WARM_UPS = 2;
+/** One caller would need minutes to get the code compiled, so many warm it up first. */
+const WARM_UP = { callers: 16, durationMs: 3_000 };
 const REROUTE = new URL('speed/reroute.js', import.meta.url).href;
 const VALUE = someValue(VALUE_BYTES);
 const OPERATIONS: readonly Operation[] = [
@@ -70,12 +72,15 @@ const TWO_REGIONS: Layout = { title: '2 regions of 3', zones: ['a', 'a', 'a', 'b
 
 const flags = benchCommand('round-trips', 'Measures one caller with 80 ms between zones.')
   .option('--beside <commit>', 'also measure that commit')
-  .option('--samples <n>', 'of each operation', wholeFrom(1), 9)
+  .option('--samples <n>', 'of each operation', wholeFrom(1), 21)
   .option('--alone', 'without etcd')
+  .addOption(
+    new Option('--page', 'put the table into test/bench/README.md').conflicts(['alone', 'beside']),
+  )
   .parse()
-  .opts<{ folder: string; beside?: string; samples: number; alone?: true }>();
+  .opts<{ folder: string; beside?: string; samples: number; alone?: true; page?: true }>();
 const builds = [
-  { name: 'This build' },
+  { name: 'Quorate' },
   ...(flags.beside === undefined
     ? []
     : [{ name: flags.beside, checkout: builtCheckout(flags.beside) }]),
@@ -87,7 +92,9 @@ for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.once(signal, () =>
 const processes = new Processes(flags.folder);
 const machine = machineText(processes.folder, { etcd });
 const table = await Promise.race([measure(), processes.broken]);
-console.log(`${machine} Median latency in ms, with ${ROUND_TRIP_MS} ms between zones.\n\n${table}`);
+const text = `${machine} Median latency in ms, with ${ROUND_TRIP_MS} ms between zones.\n\n${table}`;
+console.log(text);
+if (flags.page) await putInPage('round-trips', text);
 process.exit();
 
 async function measure(): Promise<string> {
@@ -134,14 +141,18 @@ async function measureQuorate(
   });
   const kv = cluster.kv.with({ consistency: 'LINEARIZABLE', zone: zones[0] });
   const medians: number[] = [];
-  for (const [at, { run }] of OPERATIONS.entries()) {
+  let keys = 0;
+  for (const { run } of OPERATIONS) {
+    const runOnNewKey = () => run(kv, `${keys++}`);
+    const { firstError } = await runCallers(WARM_UP.callers, WARM_UP.durationMs, runOnNewKey);
+    if (firstError !== undefined) throw new Error(`the warm-up failed: ${firstError}`);
     const timesMs: number[] = [];
-    for (let sample = 0; sample < WARM_UPS + flags.samples; sample++) {
+    for (let sample = 0; sample < flags.samples; sample++) {
       const startMs = performance.now();
-      await run(kv, `${at}/${sample}`);
+      await runOnNewKey();
       timesMs.push(performance.now() - startMs);
     }
-    medians.push(percentile(timesMs.slice(WARM_UPS), 0.5));
+    medians.push(percentile(timesMs, 0.5));
   }
   await cluster.stop();
   for (const proxy of proxies) proxy[Symbol.dispose]();

@@ -4,7 +4,13 @@ import { format } from 'prettier';
 
 const FOLDER = new URL('../../../../test/bench/', import.meta.url);
 /** The page that has each part. */
-const PAGES = { speed: 'README.md', nodes: 'README.md', failover: 'stress.md', load: 'stress.md' };
+const PAGES = {
+  speed: 'README.md',
+  'round-trips': 'README.md',
+  nodes: 'README.md',
+  failover: 'stress.md',
+  load: 'stress.md',
+};
 
 /** A line may have fewer cells than there are titles. */
 export function markdownTable(
