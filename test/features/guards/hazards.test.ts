@@ -314,8 +314,14 @@ test('an isolated coordinator reports unknown until it suspects its peers, and t
     expect(await Promise.all(outcomes)).toEqual(['unknown', ...Array<string>(39).fill('none')]);
   }));
 
-describe.each(['abc', 'aaabbb'])('in the zones %s, which are far apart,', (zones) => {
-  test('a write takes one round trip, a transaction two, and a read right after them one', () =>
+test.each([
+  { zones: 'abc', write: 1, transaction: 2 },
+  { zones: 'aaabbb', write: 1, transaction: 2 },
+  { zones: 'abcde', write: 2, transaction: 4 },
+  { zones: 'aaabbbccc', write: 2, transaction: 4 },
+])(
+  'across the zones $zones, round trips are $write for a write, $transaction for a transaction, and 1 for a read after either',
+  ({ zones, write, transaction }) =>
     onNodes(zones, async (stage) => {
       setZonesApart(stage);
       await stage.sleep(20_000);
@@ -328,9 +334,26 @@ describe.each(['abc', 'aaabbb'])('in the zones %s, which are far apart,', (zones
         () => kv.get('b', LINEARIZABLE),
       ])
         counts.push(await countRoundTrips(stage, work));
-      expect(counts).toEqual([1, 1, 2, 1]);
-    }));
-});
+      expect(counts).toEqual([write, 1, transaction, 1]);
+    }),
+);
+
+test('a transaction whose keys have different replicas takes three or four round trips', () =>
+  onNodes(
+    'abcdef',
+    async (stage) => {
+      setZonesApart(stage);
+      await stage.sleep(20_000);
+      const kv = await stage.connect();
+      const counts = new Set<number>();
+      for (let i = 0; i < 20; i++) {
+        const commit = kv.transaction().put(`a${i}`, '').put(`b${i}`, '').put(`c${i}`, '');
+        counts.add(await countRoundTrips(stage, () => commit.commit()));
+      }
+      expect([...counts].sort()).toEqual([3, 4]);
+    },
+    { replication: 3 },
+  ));
 
 test('a write succeeds on a replica of an earlier release while the disk of an upgraded one hangs', () =>
   onNodes('abc', async (stage) => {
