@@ -117,6 +117,20 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
+   * The answers for receipts and error messages. Until some replica has accepted, the near ones show
+   * their promise, because they would otherwise look unresponsive while they wait for a guard.
+   */
+  get reportedAnswers(): readonly SlotAnswer[] {
+    const { answers, prepared, accepted } = this;
+    const awaitsGuard =
+      this.#guarded !== undefined && prepared.answered > 0 && accepted.answered === 0;
+    if (!awaitsGuard) return answers;
+    return answers.map((answer, slot) =>
+      hasSlot(this.#near, slot) && typeof answer === 'string' ? promiseOf(prepared.record) : answer,
+    );
+  }
+
+  /**
    * Asks the nearest majority, and one more replica for each that does not promise. If `mayGuard` is
    * set and a guard saves time, it asks only the near replicas.
    */
@@ -207,8 +221,7 @@ export class Round implements PrepareCall, GuardedRound {
     if (answer.kind === 'promised') {
       const record = answer.header === undefined ? answer.record : this.last;
       this.prepared.promised(slot, record, answer.horizon);
-      this.answers[slot] =
-        record === undefined ? { kind: 'absent' } : { kind: 'found', header: record };
+      this.answers[slot] = promiseOf(record);
     } else {
       this.answers[slot] = answer;
       const { promised } = answer;
@@ -410,6 +423,11 @@ export class Round implements PrepareCall, GuardedRound {
     if (header !== undefined) return haveSameHeader(header, this.known);
     return record === undefined || isIntact(this.keyHash, record);
   }
+}
+
+/** The answer of a replica that has promised a ballot, and holds this record. */
+function promiseOf(record: Uint8Array | undefined): SlotAnswer {
+  return record === undefined ? { kind: 'absent' } : { kind: 'found', header: record };
 }
 
 function isVersion(bytes: Uint8Array | undefined): bytes is Uint8Array {

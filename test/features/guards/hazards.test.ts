@@ -314,6 +314,13 @@ test('an isolated coordinator reports unknown until it suspects its peers, and t
     expect(await Promise.all(outcomes)).toEqual(['unknown', ...Array<string>(39).fill('none')]);
   }));
 
+test('a coordinator whose guarded accepts go unanswered reports its own replica as ok', () =>
+  onNodes('abc', async (stage) => {
+    for (const other of [1, 2]) stage.world.network.cut(0, other);
+    const { message } = await put(stage, 'n1', '', IF_ABSENT);
+    expect(message).toMatch(/needs 2 of 3 replicas, 1 answered: .*n1 ok/);
+  }));
+
 test.each([
   { zones: 'abc', write: 1, transaction: 2 },
   { zones: 'aaabbb', write: 1, transaction: 2 },
