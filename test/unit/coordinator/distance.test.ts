@@ -27,7 +27,13 @@ const OPERATIONS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   '`cas`': (kv) => kv.cas('a', { expect: { value: 'old' } }, ''),
   '`atomic` of one key': (kv) => kv.atomic('a', () => ''),
   '`lock`, if it is free': (kv) => kv.lock('c'),
-  'a transaction': (kv) => kv.transaction().put('a', '').put('b', '').commit(),
+  "a transaction's commit": (kv) => kv.transaction().put('a', '').put('b', '').commit(),
+  'a transaction with one `getMany`': (kv) =>
+    kv.transaction(async (tx) => {
+      await tx.getMany(['a', 'b']);
+      tx.put('a', '');
+      tx.put('b', '');
+    }),
   '`atomic` of two keys': (kv) => kv.atomic(['a', 'b'], () => ['', '']),
 };
 
