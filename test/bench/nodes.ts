@@ -57,8 +57,8 @@ const TITLES = [
   'Failed',
 ];
 const KEYS_PER_NODE = 3_000;
-/** Connections are opened, and their first requests made, before the turns. */
-const LEAD_IN_MS = 300;
+/** Before the turns of a row, connections are opened and code is recompiled, without a CPU limit. */
+const LEAD_IN_MS = 3_000;
 
 const flags = benchCommand(
   'nodes',
@@ -106,7 +106,8 @@ if (flags.page) await putInPage('nodes', text);
 process.exit();
 
 async function measure(): Promise<void> {
-  const three = await start(3);
+  // Every ratio depends on this cluster, so it warms up as long as the largest one.
+  const three = await start(3, Math.max(...sizes));
   for (const size of sizes) {
     const larger = await start(size);
     for (const row of rows) {
@@ -121,14 +122,14 @@ async function measure(): Promise<void> {
   await three.store.stop();
 }
 
-async function start(size: number): Promise<Entrant> {
+async function start(size: number, warmUpFactor = size): Promise<Entrant> {
   const cluster = await QuorateCluster.start(processes, `${size}`, { size });
   const store = quorateStore(`${size} nodes`, cluster);
   const data = { keys: size * KEYS_PER_NODE, valueBytes: VALUE_BYTES };
   await store.load(data, 0);
   // Each node compiles its own code, and all share the cores.
   for (const { work } of rows.toReversed())
-    await run(work, { store, data }, flags.warmUp * 1_000 * size);
+    await run(work, { store, data }, flags.warmUp * 1_000 * warmUpFactor);
   return { store, data };
 }
 
