@@ -357,7 +357,7 @@ test('a transaction whose keys have different replicas takes three or four round
         const commit = kv.transaction().put(`a${i}`, '').put(`b${i}`, '').put(`c${i}`, '');
         counts.add(await countRoundTrips(stage, () => commit.commit()));
       }
-      expect([...counts].sort()).toEqual([3, 4]);
+      expect(counts).toEqual(new Set([3, 4]));
     },
     { replication: 3 },
   ));
