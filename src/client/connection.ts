@@ -30,9 +30,9 @@ import { SleepClock } from './clocks/sleep-clock.js';
 import { abortWith, releaseFrom } from './requests/signals.js';
 import { Stamps } from './clocks/stamps.js';
 import { RequestWindow, type Queued } from './requests/request-window.js';
-import { KeyOrder } from './requests/key-order.js';
+import { KeyOrder } from './ordering/key-order.js';
 import { RecentWrites } from './requests/own-writes.js';
-import { Backlog } from './bulk/backlog.js';
+import { Backlog } from './ordering/backlog.js';
 import { WatchLinks } from './watch/watch-links.js';
 import type { Tracing } from './requests/tracing.js';
 

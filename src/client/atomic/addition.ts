@@ -1,5 +1,5 @@
-import type { Applied } from '../key-queues/draft.js';
-import type { Group } from '../key-queues/group.js';
+import type { Applied } from '../ordering/draft.js';
+import type { Group } from '../ordering/group.js';
 import { Add } from '../requests/requests.js';
 
 /** A change of a counter that keeps an existing expiry. */

@@ -4,7 +4,7 @@ import type { CasResult } from '../linearizable.js';
 import type { Entry } from '../options.js';
 import { entryOf } from '../requests/entry.js';
 import { CompareAndSet, type Reader } from '../requests/requests.js';
-import type { Call, Group } from '../key-queues/group.js';
+import type { Call, Group } from '../ordering/group.js';
 import { expectVersion } from '../requests/expect.js';
 
 const BYTES: Reader<Entry<Uint8Array>> = {

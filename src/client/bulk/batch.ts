@@ -2,7 +2,7 @@ import { KvError } from '../../core/errors.js';
 import { ClientOperation } from '../requests/operation.js';
 import type { Outlet } from '../requests/operation.js';
 import type { Connection } from '../connection.js';
-import type { Backlogged } from './backlog.js';
+import type { Backlogged } from '../ordering/backlog.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 
 /**

@@ -6,7 +6,7 @@ import { compareVersions, encodeVersion, type Version } from '../../core/records
 import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
 import type { Connection } from '../connection.js';
 import { REQUEST_HOLD_MS, SWEEP_MS } from '../tuning.js';
-import type { Follower, Place, Stored } from './key-order.js';
+import type { Follower, Place, Stored } from '../ordering/key-order.js';
 import { ClientOperation, type Outlet } from './operation.js';
 import { recordInPlaceOfAnswer } from './own-writes.js';
 import { isOrdered, type Plan } from './request-options.js';

@@ -4,7 +4,7 @@ import { decodeRecord, type RecordFields } from '../../core/records/record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 import type { CallOptions } from '../../io/messages/link.js';
 import { RECENT_WRITES } from '../tuning.js';
-import type { Stored } from './key-order.js';
+import type { Stored } from '../ordering/key-order.js';
 
 /** A slot has the key's hash, whether a majority has the write, and four numbers of its version. */
 const FIELDS = 6;

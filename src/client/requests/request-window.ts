@@ -2,7 +2,7 @@ import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
 import { Permit, Window, type Ticket } from '../../core/load/window.js';
 import { REQUEST_WINDOW, SWEEP_MS } from '../tuning.js';
-import { OpenWrites, type KeyWrite } from './open-writes.js';
+import { OpenWrites, type KeyWrite } from '../ordering/open-writes.js';
 
 /**
  * A request in the window or waiting for it. Its `previous` and `next` fields form the list, so

@@ -24,7 +24,7 @@ import { withLagLimit } from '../clocks/stamp-lag.js';
 import type { Entry, Written } from '../options.js';
 import type { CasResult, RequestOutcome } from '../linearizable.js';
 import { rethrowWithCallerStack } from './caller-stack.js';
-import type { OrderedWrite, Place, WriteKind } from './key-order.js';
+import type { OrderedWrite, Place, WriteKind } from '../ordering/key-order.js';
 import { ClientOperation, type Outlet } from './operation.js';
 import { isOrdered, type Plan } from './request-options.js';
 import type { Connection } from '../connection.js';

@@ -14,8 +14,8 @@ import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { Connection } from '../connection.js';
 import { updateKeys } from '../transactions/multi-key.js';
 import type { Transactor } from '../transactions/transactor.js';
-import type { Held } from '../key-queues/draft.js';
-import { exclusively } from '../key-queues/key-queues.js';
+import type { Held } from '../ordering/draft.js';
+import { exclusively } from '../ordering/key-queues.js';
 import type { RunPermit } from './run-limiter.js';
 import {
   parseRunLease,

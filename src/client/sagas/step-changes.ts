@@ -10,7 +10,7 @@ import type { AddOptions, Queue } from '../queues/queue-types.js';
 import type { Stream } from '../streams/stream-types.js';
 import type { Insert } from '../transactions/commit.js';
 import { insertInto } from '../transactions/inserts.js';
-import type { Held } from '../key-queues/draft.js';
+import type { Held } from '../ordering/draft.js';
 import type { KvOf, Lifetime } from '../transactions/transaction-types.js';
 import type { Transactor } from '../transactions/transactor.js';
 import { ValueEditor } from '../updates/value-editor.js';

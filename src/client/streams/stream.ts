@@ -11,8 +11,8 @@ import { checkInteger, checkObject, checkSignal } from '../requests/request-opti
 import { forSteps } from '../steps.js';
 import type { Insert } from '../transactions/commit.js';
 import { INSERT, storedKeyIn, partFor, transactorOf } from '../transactions/inserts.js';
-import type { BatchStrategy } from '../key-queues/group.js';
-import { enqueue } from '../key-queues/key-queues.js';
+import type { BatchStrategy } from '../ordering/group.js';
+import { enqueue } from '../ordering/key-queues.js';
 import type { Change } from '../watch/change.js';
 import { partOf, sortable, type PatternContext } from '../pattern-context.js';
 import type {

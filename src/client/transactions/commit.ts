@@ -15,7 +15,7 @@ import { ClientOperation, type Outlet } from '../requests/operation.js';
 import type { Plan } from '../requests/request-options.js';
 import { PromisedResult } from '../requests/requests.js';
 import type { Connection } from '../connection.js';
-import type { RetryContext } from '../key-queues/retry-context.js';
+import type { RetryContext } from '../ordering/retry-context.js';
 import type { TransactionOptions } from './transaction-types.js';
 
 /**

@@ -11,10 +11,10 @@ import type { Plan } from '../requests/request-options.js';
 import { Get } from '../requests/get.js';
 import { PromisedResult } from '../requests/requests.js';
 import type { Connection } from '../connection.js';
-import { Draft, type Applied, type Read, type Update } from '../key-queues/draft.js';
-import type { Call, Group, BatchStrategy } from '../key-queues/group.js';
-import type { RetryContext } from '../key-queues/retry-context.js';
-import { exclusively, enqueue } from '../key-queues/key-queues.js';
+import { Draft, type Applied, type Read, type Update } from '../ordering/draft.js';
+import type { Call, Group, BatchStrategy } from '../ordering/group.js';
+import type { RetryContext } from '../ordering/retry-context.js';
+import { exclusively, enqueue } from '../ordering/key-queues.js';
 import { Commit, commitParts, type CommitOutcome, type Insert } from './commit.js';
 import { expectVersion } from '../requests/expect.js';
 

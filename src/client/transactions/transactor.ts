@@ -12,8 +12,8 @@ import type { KeyspaceParts } from '../sessions/session-kv.js';
 import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
 import { named } from '../requests/items.js';
 import { checkFlag, checkFunction, lifetimeOf, planRequest } from '../requests/request-options.js';
-import type { Held } from '../key-queues/draft.js';
-import { RetryContext } from '../key-queues/retry-context.js';
+import type { Held } from '../ordering/draft.js';
+import { RetryContext } from '../ordering/retry-context.js';
 import { ValueEditor } from '../updates/value-editor.js';
 import { presentIn, readSnapshot, updateKeys } from './multi-key.js';
 import type {

@@ -5,7 +5,7 @@ import {
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
 import { nextTurn } from '../../../io/ports/timers.js';
-import type { RetryContext } from '../../key-queues/retry-context.js';
+import type { RetryContext } from '../../ordering/retry-context.js';
 import { abortWith, releaseFrom } from '../../requests/signals.js';
 import type { Insert } from '../commit.js';
 import type { Effects, PendingCommit } from './pending-commit.js';

@@ -8,7 +8,7 @@ import {
   type PartWrite,
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
-import type { RetryContext } from '../../key-queues/retry-context.js';
+import type { RetryContext } from '../../ordering/retry-context.js';
 import { expectVersion } from '../../requests/expect.js';
 import type { Insert } from '../commit.js';
 import { presentIn, readOf, readRecord, readSnapshot, stateOf } from '../multi-key.js';

@@ -1,7 +1,7 @@
 import { KvError } from '../../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
-import { enqueue, isQueued } from '../../key-queues/key-queues.js';
-import type { RetryContext } from '../../key-queues/retry-context.js';
+import { enqueue, isQueued } from '../../ordering/key-queues.js';
+import type { RetryContext } from '../../ordering/retry-context.js';
 import type { RequestOutcome } from '../../linearizable.js';
 import { checkOptions, KNOWN } from '../../requests/known-options.js';
 import { OutcomeQuestion, PromisedResult } from '../../requests/requests.js';

@@ -1,6 +1,6 @@
 import { latin1Of } from '../../../core/bytes.js';
 import { MAX_TRANSACTION_KEYS } from '../../../core/transactions/transaction.js';
-import type { BatchStrategy, Call, Group } from '../../key-queues/group.js';
+import type { BatchStrategy, Call, Group } from '../../ordering/group.js';
 import { FUNCTIONS_MS } from '../../tuning.js';
 import { Commit, type CommitOutcome } from '../commit.js';
 import type { CallbackRun } from './callback-run.js';
