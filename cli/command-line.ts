@@ -1,6 +1,6 @@
 import { dataFlushed, note } from './output/output.js';
 import { runCommand } from './run-command.js';
-import { EXIT } from './failure.js';
+import { EXIT } from './output/failure.js';
 
 process.stdout.on('error', endOnOutputError);
 // Notes and errors go to stderr. A closed stderr must change neither the work nor the exit code.

@@ -20,13 +20,13 @@ try {
     // V8 is tuned first, because loading the other modules causes the first garbage collection.
     (await import('./tune-v8.js')).tuneV8();
     // The next import can use up all file handles, so the code that reports errors is loaded first.
-    await import('./failure.js');
+    await import('./output/failure.js');
     await import('./command-line.js');
   } else {
     runBundle(new URL('../bundle/kvctl.js', import.meta.url));
   }
 } catch (error) {
-  const { errorLines, errorView } = await import('./failure.js');
+  const { errorLines, errorView } = await import('./output/failure.js');
   process.stderr.write(`${errorLines(errorView(error)).join('\n')}\n`);
   process.exit(1);
 }

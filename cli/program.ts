@@ -2,49 +2,49 @@ import { Command, type Option } from 'commander';
 import { isatty } from 'node:tty';
 import pc from 'picocolors';
 import { RELEASE } from '../src/release.js';
-import { certCommand } from './cert/cert.js';
-import { revokeCommand } from './access/revoke.js';
-import { roleCommand } from './access/role.js';
-import { batchCommand } from './commands/batch.js';
-import { benchCommand } from './commands/bench.js';
-import { casCommand } from './commands/cas.js';
-import { clockCommand } from './commands/clock.js';
-import { clusterCommand } from './commands/cluster.js';
-import { delCommand } from './commands/del.js';
-import { explainCommand } from './commands/explain.js';
-import { exportCommand } from './commands/export.js';
-import { getCommand } from './commands/get.js';
-import { importCommand } from './commands/import.js';
-import { electCommand, lockCommand } from './commands/leases.js';
-import { nodeCommand } from './commands/node.js';
-import { outcomeCommand } from './commands/outcome.js';
-import { putCommand } from './commands/put.js';
-import { repairCommand } from './commands/repair.js';
-import { sagaCommand } from './commands/saga.js';
-import { transactCommand } from './commands/transact.js';
-import { scanCommand } from './commands/scan.js';
-import { countCommand, duCommand, lsCommand } from './listing/listing-commands.js';
-import { verifyCommand } from './commands/verify.js';
-import { devCommand } from './serve/dev.js';
-import { watchCommand } from './commands/watch.js';
-import { serveCommand } from './serve/serve.js';
-import { addGlobalOptions } from './settings.js';
-import { refuseUrlsAsPaths } from './path-arguments.js';
-import { refuseLateVersion } from './typed-words.js';
-import { backupCommand } from './backup/backup-command.js';
-import { restoreCommand } from './backup/restore-command.js';
-import { doctorCommand } from './observe/doctor.js';
-import { topCommand } from './observe/top.js';
-import { slowCommand } from './observe/slow.js';
-import { eventsCommand } from './observe/events.js';
-import { traceCommand } from './observe/trace.js';
-import { uiCommand } from './ui/ui-command.js';
+import { certCommand } from './commands/cert/cert.js';
+import { revokeCommand } from './commands/access/revoke.js';
+import { roleCommand } from './commands/access/role.js';
+import { batchCommand } from './commands/keys/batch.js';
+import { benchCommand } from './commands/bench/bench.js';
+import { casCommand } from './commands/keys/cas.js';
+import { clockCommand } from './commands/diagnose/clock.js';
+import { clusterCommand } from './commands/cluster/cluster.js';
+import { delCommand } from './commands/keys/del.js';
+import { explainCommand } from './commands/repair/explain.js';
+import { exportCommand } from './commands/import/export.js';
+import { getCommand } from './commands/keys/get.js';
+import { importCommand } from './commands/import/import.js';
+import { electCommand, lockCommand } from './commands/coordination/lease-command.js';
+import { nodeCommand } from './commands/diagnose/node.js';
+import { outcomeCommand } from './commands/coordination/outcome.js';
+import { putCommand } from './commands/keys/put.js';
+import { repairCommand } from './commands/repair/repair.js';
+import { sagaCommand } from './commands/coordination/saga.js';
+import { transactCommand } from './commands/coordination/transact.js';
+import { scanCommand } from './commands/keys/scan.js';
+import { countCommand, duCommand, lsCommand } from './commands/keys/listing.js';
+import { verifyCommand } from './commands/repair/verify.js';
+import { devCommand } from './commands/serve/dev.js';
+import { watchCommand } from './commands/keys/watch.js';
+import { serveCommand } from './commands/serve/serve.js';
+import { addGlobalOptions } from './options/settings.js';
+import { refuseUrlsAsPaths } from './options/path-arguments.js';
+import { refuseLateVersion } from './options/typed-words.js';
+import { backupCommand } from './commands/backup/backup.js';
+import { restoreCommand } from './commands/backup/restore.js';
+import { doctorCommand } from './commands/diagnose/doctor.js';
+import { topCommand } from './commands/diagnose/top.js';
+import { slowCommand } from './commands/diagnose/slow.js';
+import { eventsCommand } from './commands/diagnose/events.js';
+import { traceCommand } from './commands/diagnose/trace.js';
+import { uiCommand } from './commands/diagnose/ui.js';
 import {
   completeCommand,
   completionCommand,
   echoServerCommand,
   versionCommand,
-} from './commands/itself.js';
+} from './commands/meta/completion.js';
 
 /** The commands, under their titles in the help. */
 const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {

@@ -1,9 +1,9 @@
 import { CommanderError } from 'commander';
-import { withCommandApart } from './process/command-apart.js';
-import { errorLines, errorView, EXIT, exitCodeOf, usageError } from './failure.js';
+import { withCommandApart } from './options/command-apart.js';
+import { errorLines, errorView, EXIT, exitCodeOf, usageError } from './output/failure.js';
 import { isJson, note } from './output/output.js';
 import { createProgram, stderrColours } from './program.js';
-import { AFTER_DASHES, commandInstead, refuseInvalidUtf8 } from './typed-words.js';
+import { AFTER_DASHES, commandInstead, refuseInvalidUtf8 } from './options/typed-words.js';
 
 /** Runs one command line. Reports an error on stderr and in `process.exitCode`. */
 export async function runCommand(argv: readonly string[]): Promise<void> {

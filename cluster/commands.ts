@@ -1,11 +1,11 @@
 import { relative, resolve } from 'node:path';
 import { createInterface } from 'node:readline/promises';
 import { Command, Option } from 'commander';
-import { refuseUrlsAsPaths } from '../cli/path-arguments.js';
+import { refuseUrlsAsPaths } from '../cli/options/path-arguments.js';
 import { writeData } from '../cli/output/output.js';
-import { countArgument } from '../cli/settings.js';
+import { countArgument } from '../cli/options/settings.js';
 import type { ConsoleFlags } from '../cli/ui/start-console.js';
-import { withConsoleOptions } from '../cli/ui/ui-command.js';
+import { withConsoleOptions } from '../cli/commands/diagnose/ui.js';
 import { demo } from './demo/demo.js';
 import { parseDelayMs, parseSkewMs } from './faults.js';
 import { growthDemo } from './demo/growth-demo.js';

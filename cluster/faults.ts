@@ -1,4 +1,4 @@
-import { parseDurationMs } from '../cli/output/durations.js';
+import { parseDurationMs } from '../cli/output/format.js';
 import type { FaultSettings } from '../src/wire/messages/reports.js';
 import { Problem } from './problem.js';
 

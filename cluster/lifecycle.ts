@@ -167,7 +167,7 @@ async function startMissing(
 /** The certificates are valid for ten years, because nobody renews those of a local cluster. */
 async function issueIdentities(layout: LocalLayout): Promise<void> {
   if (layout.identities === undefined || existsSync(layout.identities)) return;
-  const { CaFolder } = await import('../cli/cert/ca-folder.js');
+  const { CaFolder } = await import('../cli/commands/cert/ca-folder.js');
   const members = placesOf(layout).map(memberAt);
   await CaFolder.init(layout.identities, CLUSTER_NAME, members, 3_650 * 86_400_000);
 }

@@ -1,5 +1,5 @@
 import { CommanderError } from 'commander';
-import { errorLines, errorView, exitCodeOf } from '../cli/failure.js';
+import { errorLines, errorView, exitCodeOf } from '../cli/output/failure.js';
 import { note } from '../cli/output/output.js';
 import { clusterProgram, withDefaultCommand } from './commands.js';
 import { Problem } from './problem.js';

@@ -1,5 +1,5 @@
 import { existsSync } from 'node:fs';
-import { ChangeClient } from '../cli/members/follow-change.js';
+import { ChangeClient } from '../cli/admin/follow-change.js';
 import type { Member } from '../src/core/cluster/placement.js';
 import type { MemberChange } from '../src/core/members/member-change.js';
 import { idsOf } from '../src/core/members/member-list.js';
@@ -12,7 +12,7 @@ import { Problem } from './problem.js';
 import { WaitingLine } from './progress.js';
 import { writeState, type ClusterState } from './state/state.js';
 import { existingState, type Workplace } from './state/workplace.js';
-import { holdsWithin } from '../cli/system.js';
+import { holdsWithin } from '../cli/process/system.js';
 
 const START_MS = 30_000;
 const REPLICAS = 3;
@@ -71,7 +71,7 @@ export async function startSpares(at: Workplace, count: number): Promise<Member[
   const nodes = places.map(memberAt);
   for (const node of nodes) {
     if (state.identities === undefined || existsSync(identityFile(state, node.id) ?? '')) continue;
-    const { CaFolder } = await import('../cli/cert/ca-folder.js');
+    const { CaFolder } = await import('../cli/commands/cert/ca-folder.js');
     await CaFolder.open(state.identities).add(node.id, 'node', 3_650 * 86_400_000, node);
   }
   writeState(at.stateFolder, { ...state, numbers: [...used, ...numbers].sort((a, b) => a - b) });

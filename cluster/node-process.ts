@@ -19,7 +19,7 @@ import {
   type ProcessIdentity,
 } from './state/own-process.js';
 import { Problem } from './problem.js';
-import { holdsWithin } from '../cli/system.js';
+import { holdsWithin } from '../cli/process/system.js';
 
 /** Relative to the compiled file in dist/cluster/. */
 const KVCTL_PATH = fileURLToPath(new URL('../cli/kvctl.js', import.meta.url));

@@ -4,7 +4,7 @@ import { IdentitySource } from '../src/wire/tls/identity-source.js';
 import { endpointsOf, identityFile, placesOf, type NodePlace } from './state/layout.js';
 import { conditionOf, seeProcess } from './state/own-process.js';
 import { recordOf, type ClusterState } from './state/state.js';
-import { withNode } from '../cli/output/node-reports.js';
+import { withNode } from '../cli/admin/node-reports.js';
 
 /** The current state of a node: its process, and its own report. */
 export interface NodeView {

@@ -1,6 +1,6 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { connectedText, reported } from '../cli/output/node-reports.js';
-import { formatBytes, formatCount, formatDuration, formatMs } from '../cli/output/durations.js';
+import { connectedText, reported } from '../cli/admin/node-reports.js';
+import { formatBytes, formatCount, formatDuration, formatMs } from '../cli/output/format.js';
 import { figure, printRows, renderTable, writeData, type Column } from '../cli/output/output.js';
 import { viewNodes, type NodeView } from './node-view.js';
 import { existingState, type Workplace } from './state/workplace.js';

@@ -1,5 +1,5 @@
-import { refusal } from '../cli/failure.js';
-import { STATUS_TIMEOUT_MS, type Settings } from '../cli/settings.js';
+import { refusal } from '../cli/output/failure.js';
+import { STATUS_TIMEOUT_MS, type Settings } from '../cli/options/settings.js';
 import type { Fault } from '../cli/ui/api.js';
 import type { LocalCluster } from '../cli/ui/calls.js';
 import { serveConsole, type ConsoleFlags } from '../cli/ui/start-console.js';

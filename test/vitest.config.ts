@@ -13,7 +13,7 @@ const LONG = ['system/long/**/*'];
 const VIRTUAL = ['**/*.virtual'];
 /** The longest virtual tests, which sweep over seeds or loads. The CI gate has no time for them. */
 const SWEEPS = [
-  'sim/{copies,defects,expired-values,pauses}.virtual',
+  'sim/tests/{copies,defects,expired-values,pauses}.virtual',
   'features/overload/{fitting-work,rates}.virtual',
   'features/guards/model.virtual',
 ];

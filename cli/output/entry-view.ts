@@ -1,7 +1,7 @@
 import { formatVersion, type Version } from '../../src/core/records/version.js';
 import type { Entry, Written } from '../../src/index.js';
 import { bytesToJson } from './byte-text.js';
-import { receiptView } from '../failure.js';
+import { receiptView } from './failure.js';
 
 /** An entry in machine output. Documented in cli/README.md. */
 export function entryView(entry: Entry<Uint8Array | undefined>) {

@@ -1,8 +1,8 @@
 import { parseVersion } from '../../src/core/records/version.js';
 import type { Entry, Kv } from '../../src/index.js';
-import { formatDuration } from './durations.js';
+import { formatDuration } from './format.js';
 import { writtenAt } from './entry-view.js';
-import { asKvError } from '../failure.js';
+import { asKvError } from './failure.js';
 import { objectIn } from '../../src/client/codec.js';
 
 /** Tells people who holds the lock or leadership `what`, whose record is at `key`. */

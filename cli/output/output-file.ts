@@ -1,5 +1,5 @@
 import { open, realpath, rename, rm, stat, type FileHandle } from 'node:fs/promises';
-import { usageError } from '../failure.js';
+import { usageError } from './failure.js';
 
 /** Mode of new files: only their owner may read the values in them. */
 export const PRIVATE = 0o600;

@@ -1,9 +1,9 @@
 import { Option } from 'commander';
 import { invalidArgument } from '../../src/core/errors.js';
 import type { Kv } from '../../src/index.js';
-import { arrayWriter } from '../import/export-writer.js';
+import { arrayWriter } from '../commands/import/export-writer.js';
 import { bytesToDisplay, bytesToJson } from './byte-text.js';
-import { formatCount, formatItems } from './durations.js';
+import { formatCount, formatItems } from './format.js';
 import { note, writeData, type Format } from './output.js';
 
 /** What a command would do to a key. */

@@ -1,4 +1,4 @@
-import { formatCount, formatDuration } from './durations.js';
+import { formatCount, formatDuration } from './format.js';
 import { note } from './output.js';
 
 export interface ProgressOptions {

@@ -1,7 +1,7 @@
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Written } from '../../src/index.js';
 import { bytesToDisplay, bytesToJson, type BytesJson } from './byte-text.js';
-import { CommandFailure, EXIT, receiptView, replicaLine } from '../failure.js';
+import { CommandFailure, EXIT, receiptView, replicaLine } from './failure.js';
 import { printRows, printView, type Column, type Format } from './output.js';
 import { timesView } from './entry-view.js';
 

@@ -1,7 +1,7 @@
 import { isUtf8 } from 'node:buffer';
 import { formatVersion } from '../../src/core/records/version.js';
 import type { WatchChange } from '../../src/client/watch/change.js';
-import { CommandFailure } from '../failure.js';
+import { CommandFailure } from '../output/failure.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { CommandGroup } from './command-group.js';
 import { OrphanGuard } from './orphan-guard.js';

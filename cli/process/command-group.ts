@@ -7,7 +7,7 @@ import type { Duplex, Writable } from 'node:stream';
 import { getSystemErrorMap } from 'node:util';
 import type { OrphanGuard } from './orphan-guard.js';
 import { TERMINAL_JOB } from './terminal-job.js';
-import { holdsWithin, procStatFields, unlessFails } from '../system.js';
+import { holdsWithin, procStatFields, unlessFails } from './system.js';
 
 export interface Ending {
   /** As in shells: 128 plus the signal that ended it; 126 or 127 if it could not run. */

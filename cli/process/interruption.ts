@@ -1,4 +1,4 @@
-import { CommandFailure, EXIT } from '../failure.js';
+import { CommandFailure, EXIT } from '../output/failure.js';
 
 /**
  * A signal that SIGINT and SIGTERM abort, until it is disposed of. By default their name is the

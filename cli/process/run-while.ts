@@ -2,7 +2,7 @@ import { KvError } from '../../src/core/errors.js';
 import type { Kv, Leadership, Lock } from '../../src/index.js';
 import { CommandGroup } from './command-group.js';
 import { OrphanGuard } from './orphan-guard.js';
-import { EXIT } from '../failure.js';
+import { EXIT } from '../output/failure.js';
 import { note } from '../output/output.js';
 import { interrupted, interruption } from './interruption.js';
 import { whyWaiting } from '../output/lease-view.js';

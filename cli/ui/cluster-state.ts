@@ -1,14 +1,14 @@
 import { deltaOf, quantileMs, sum } from '../../src/observe/histogram.js';
-import { findingsOf } from '../observe/findings.js';
-import { lately, running, type Look, type SeenMember } from '../observe/look.js';
-import { rowOf } from '../observe/top.js';
-import { verdictOf } from '../observe/verdict.js';
-import { formatItems, formatNames } from '../output/durations.js';
-import { upgradeLines } from '../output/upgrade-view.js';
+import { findingsOf } from '../admin/findings/findings.js';
+import { lately, running, type Look, type SeenMember } from '../admin/look.js';
+import { rowOf } from '../commands/diagnose/top.js';
+import { verdictOf } from '../admin/verdict.js';
+import { formatItems, formatNames } from '../output/format.js';
+import { upgradeLines } from '../admin/upgrade-view.js';
 import type { ClusterOverview, NodeRow, Partition, Sample } from './api.js';
-import { reaches } from '../observe/peers.js';
-import { formatTolerance } from '../tolerance/tolerance-view.js';
-import { reportLiveTolerance } from '../tolerance/unavailable-nodes.js';
+import { reaches } from '../admin/peers.js';
+import { formatTolerance } from '../admin/tolerance/tolerance-view.js';
+import { reportLiveTolerance } from '../admin/tolerance/unavailable-nodes.js';
 
 /** What `doctor`, `top` and `cluster status` say about this look. */
 export function clusterState(

@@ -1,15 +1,15 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../src/core/errors.js';
 import type { Welcome } from '../../src/io/messages/link.js';
-import { usageError } from '../failure.js';
-import { running, servingAmong, type Look, type SeenMember } from '../observe/look.js';
-import { MemberSearch, noAnswer, type StatusAnswer } from '../observe/member-search.js';
-import { describeCluster, withNode } from '../output/node-reports.js';
-import type { Settings } from '../settings.js';
+import { usageError } from '../output/failure.js';
+import { running, servingAmong, type Look, type SeenMember } from '../admin/look.js';
+import { MemberSearch, noAnswer, type StatusAnswer } from '../admin/member-search.js';
+import { describeCluster, withNode } from '../admin/node-reports.js';
+import type { Settings } from '../options/settings.js';
 import { EVERY_MS, type Partition, type Sample } from './api.js';
 import { sampleOf } from './cluster-state.js';
 import { comparePartitions } from './partition-map.js';
-import { reachedBy } from '../observe/peers.js';
+import { reachedBy } from '../admin/peers.js';
 
 /** A node that takes longer to answer is shown as before, so that it holds up no other. */
 const WAIT_MS = 200;

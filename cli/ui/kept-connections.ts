@@ -1,5 +1,5 @@
 import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
-import type { Settings } from '../settings.js';
+import type { Settings } from '../options/settings.js';
 
 const IDLE_MS = 5_000;
 

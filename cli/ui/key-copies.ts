@@ -5,14 +5,14 @@ import { sum } from '../../src/observe/histogram.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { winnerOf } from '../../src/wire/messages/explanation.js';
 import type { ExplainedReplica } from '../../src/wire/messages/reports.js';
-import { isKnown, verdictOnCopies } from '../commands/explain.js';
-import { replicasOf, type SeenMember } from '../observe/look.js';
-import { withNode } from '../output/node-reports.js';
-import type { Settings } from '../settings.js';
+import { isKnown, verdictOnCopies } from '../commands/repair/explain.js';
+import { replicasOf, type SeenMember } from '../admin/look.js';
+import { withNode } from '../admin/node-reports.js';
+import type { Settings } from '../options/settings.js';
 import type { Copies, HeldCopy, CallInput, VersionParts } from './api.js';
 import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { keyBytes } from './key-text.js';
-import { reaches } from '../observe/peers.js';
+import { reaches } from '../admin/peers.js';
 
 /**
  * A node that has not noticed a cut yet would wait for the other side until the call's deadline. So

@@ -1,7 +1,7 @@
 import { bufferOf, NO_BYTES } from '../../src/core/bytes.js';
 import { compareKeys, keyAfter, prefixEnd } from '../../src/core/scans/key-range.js';
 import { decodeScanToken } from '../../src/core/scans/scan-token.js';
-import { withNode } from '../output/node-reports.js';
+import { withNode } from '../admin/node-reports.js';
 import type { CallInput, KeyPage, KeyRow } from './api.js';
 import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { versionParts } from './key-copies.js';

@@ -12,14 +12,14 @@ import type {
   UnaryWriteOptions,
   UnaryWritten,
 } from '../../src/wire/messages/unary-messages.js';
-import { errorView, refusal, usageError } from '../failure.js';
+import { errorView, refusal, usageError } from '../output/failure.js';
 import { bytesToDisplay } from '../output/byte-text.js';
-import { parseTtlMs, TTL_RULE } from '../settings.js';
+import { parseTtlMs, TTL_RULE } from '../options/settings.js';
 import type { CallInput, RequestResult, ReceiptRows, SeenValue, KeyTarget } from './api.js';
 import { chooseNode, type ClusterWatch } from './cluster-watch.js';
 import { askReplicas, versionParts } from './key-copies.js';
 import { keyBytes } from './key-text.js';
-import { replicasOf } from '../observe/look.js';
+import { replicasOf } from '../admin/look.js';
 
 const PREVIEW_CHARACTERS = 200;
 

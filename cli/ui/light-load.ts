@@ -1,6 +1,6 @@
 import { randomInt } from 'node:crypto';
-import { running } from '../observe/look.js';
-import { withNode } from '../output/node-reports.js';
+import { running } from '../admin/look.js';
+import { withNode } from '../admin/node-reports.js';
 import type { ClusterWatch } from './cluster-watch.js';
 
 const EVERY_MS = 20;

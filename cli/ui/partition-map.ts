@@ -1,9 +1,9 @@
 import { hexOf } from '../../src/core/bytes.js';
 import { TREE_DIGEST_BYTES } from '../../src/core/hash-tree.js';
 import { hash32 } from '../../src/core/records/hash.js';
-import { replicaSets, running, type Look } from '../observe/look.js';
+import { replicaSets, running, type Look } from '../admin/look.js';
 import type { Partition } from './api.js';
-import { reachedBy } from '../observe/peers.js';
+import { reachedBy } from '../admin/peers.js';
 
 /**
  * Compares the replicas of each partition by the roots of their hash trees.

@@ -1,5 +1,5 @@
-import { StalenessProbe } from '../bench/staleness.js';
-import { errorView } from '../failure.js';
+import { StalenessProbe } from '../admin/staleness.js';
+import { errorView } from '../output/failure.js';
 import type { Failure, ProbeState } from './api.js';
 import type { ClusterWatch } from './cluster-watch.js';
 

@@ -1,13 +1,13 @@
 // What the nodes remember: `kvctl slow`, `events` and `trace show` as rows for the page.
 
-import { readEvents, type KnownEvents } from '../observe/events.js';
-import type { Look } from '../observe/look.js';
-import { details, readSlow } from '../observe/slow.js';
-import { labelOf, placeSpans } from '../observe/trace-view.js';
-import { readSpans } from '../observe/trace.js';
+import { readEvents, type KnownEvents } from '../commands/diagnose/events.js';
+import type { Look } from '../admin/look.js';
+import { details, readSlow } from '../commands/diagnose/slow.js';
+import { labelOf, placeSpans } from '../admin/trace-view.js';
+import { readSpans } from '../commands/diagnose/trace.js';
 import { printable } from '../output/byte-text.js';
-import { formatNames } from '../output/durations.js';
-import type { Settings } from '../settings.js';
+import { formatNames } from '../output/format.js';
+import type { Settings } from '../options/settings.js';
 import type { CallInput } from './api.js';
 import type { ClusterWatch } from './cluster-watch.js';
 import { keyText } from './key-text.js';

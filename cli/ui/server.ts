@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs';
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http';
 import { createRequire } from 'node:module';
 import type { AddressInfo } from 'node:net';
-import { CommandFailure, errorView, EXIT, refusal, usageError } from '../failure.js';
+import { CommandFailure, errorView, EXIT, refusal, usageError } from '../output/failure.js';
 
 /** Answers a call of api.ts. `input` is JSON that nobody has checked yet. */
 export type Dispatch = (name: string, input: unknown) => Promise<unknown>;

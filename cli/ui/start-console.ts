@@ -1,6 +1,6 @@
 import { once } from 'node:events';
 import { note, writeData } from '../output/output.js';
-import type { Settings } from '../settings.js';
+import type { Settings } from '../options/settings.js';
 import { consoleCalls, type LocalCluster } from './calls.js';
 import { ClusterWatch } from './cluster-watch.js';
 import { KeptConnections } from './kept-connections.js';

@@ -1,11 +1,11 @@
-import { formatCount } from '../../cli/output/durations.js';
+import { formatCount } from '../../cli/output/format.js';
 import { figure, renderTable } from '../../cli/output/output.js';
 import { KvError } from '../../src/core/errors.js';
 import type { VerifySummaryReport } from '../../src/wire/messages/reports.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { Problem } from '../problem.js';
-import { holdsWithin } from '../../cli/system.js';
-import { asKvError } from '../../cli/failure.js';
+import { holdsWithin } from '../../cli/process/system.js';
+import { asKvError } from '../../cli/output/failure.js';
 import { quietly, type Workplace } from '../state/workplace.js';
 import { heal, partition } from '../network.js';
 

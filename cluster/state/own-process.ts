@@ -1,7 +1,7 @@
 import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { Problem } from '../problem.js';
-import { procStatFields, unlessFails } from '../../cli/system.js';
+import { procStatFields, unlessFails } from '../../cli/process/system.js';
 
 /**
  * Identifies a process that we have started, so that we never signal another one. The system reuses

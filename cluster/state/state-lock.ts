@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { note } from '../../cli/output/output.js';
 import { seeProcess } from './own-process.js';
 import { Problem } from '../problem.js';
-import { readIfThere, unlessFails } from '../../cli/system.js';
+import { readIfThere, unlessFails } from '../../cli/process/system.js';
 
 export const LOCK_FILE = 'cluster.lock';
 const WAIT_MS = 120_000;

@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import * as v from 'valibot';
 import { identitiesFolder, MAX_NODES, REGIONS, type LocalLayout } from './layout.js';
 import { Problem } from '../problem.js';
-import { readIfThere } from '../../cli/system.js';
+import { readIfThere } from '../../cli/process/system.js';
 
 const upTo = (max: number) => v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(max));
 

@@ -10,8 +10,8 @@ import {
   FORMAT,
   StateHash,
   type Header,
-} from '../../cli/backup/file-format.js';
-import { diskFolder } from '../../cli/backup/folder.js';
+} from '../../cli/commands/backup/file-format.js';
+import { diskFolder } from '../../cli/commands/backup/folder.js';
 import { formatVersion, ZERO_VERSION } from '../../src/core/records/version.js';
 import { resultOf, startKvctl, type KvctlProcess } from '../support/kvctl.js';
 import { percentiles } from './percentiles.js';

@@ -5,7 +5,7 @@
 
 import { tmpdir } from 'node:os';
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
-import { Latencies } from '../../cli/bench/latencies.js';
+import { Latencies } from '../../cli/admin/latencies.js';
 import { connectThrough } from '../../src/client/connect-through.js';
 import { systemClock } from '../../src/io/ports/clock.js';
 import { systemRandom } from '../../src/io/ports/random.js';

@@ -4,8 +4,8 @@
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Latencies } from '../../cli/bench/latencies.js';
-import { formatCount } from '../../cli/output/durations.js';
+import { Latencies } from '../../cli/admin/latencies.js';
+import { formatCount } from '../../cli/output/format.js';
 import { ControlGroup } from '../system/hosts/control-group.js';
 import { below, mustExist, runCallers, someValue } from './speed/callers.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';

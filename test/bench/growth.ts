@@ -3,7 +3,7 @@ import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
-import { withNode } from '../../cli/output/node-reports.js';
+import { withNode } from '../../cli/admin/node-reports.js';
 import { withScratchCluster } from '../../cluster/demo/growth-demo.js';
 import { placesOf } from '../../cluster/state/layout.js';
 import { down, start } from '../../cluster/lifecycle.js';

@@ -2,8 +2,8 @@
 // one of them is removed.
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { ChangeClient } from '../../cli/members/follow-change.js';
-import { formatBytes, formatCount, formatDuration } from '../../cli/output/durations.js';
+import { ChangeClient } from '../../cli/admin/follow-change.js';
+import { formatBytes, formatCount, formatDuration } from '../../cli/output/format.js';
 import { below, keyOf, mustExist, putAll, runCallers, someValue } from './speed/callers.js';
 import { benchCommand, positive } from './speed/flags.js';
 import { anonBytesOf } from './speed/kernel-counts.js';

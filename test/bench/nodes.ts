@@ -2,7 +2,7 @@
 // machine of its own, and callers and keys grow with the nodes. README.md has the method.
 
 import { Option } from 'commander';
-import { formatCount } from '../../cli/output/durations.js';
+import { formatCount } from '../../cli/output/format.js';
 import { withCpuShares } from './speed/cpu-shares.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
 import { busySeconds, mainThreadWritesOf } from './speed/kernel-counts.js';

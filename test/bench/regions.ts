@@ -4,7 +4,7 @@
 // root, and the packages that test/system/hosts/README.md lists.
 import { randomBytes } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { formatCount } from '../../cli/output/durations.js';
+import { formatCount } from '../../cli/output/format.js';
 import { CONSISTENCY_LEVELS } from '../../src/core/quorums/consistency.js';
 import { Network } from '../system/hosts/network.js';
 import { TwoRegions } from '../system/hosts/regions.js';

@@ -3,7 +3,7 @@
 
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { formatCount } from '../../cli/output/durations.js';
+import { formatCount } from '../../cli/output/format.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
 import { machineText } from './speed/machine.js';
 import { PeakMemory, untilQuiet } from './speed/measured.js';

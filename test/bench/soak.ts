@@ -2,7 +2,7 @@
 // again, so memory and disk use level off only if the nodes really forget them.
 
 import { join } from 'node:path';
-import { formatCount } from '../../cli/output/durations.js';
+import { formatCount } from '../../cli/output/format.js';
 import { below, keyOf, runCallers, someValue } from './speed/callers.js';
 import { benchCommand, positive, wholeFrom } from './speed/flags.js';
 import { machineText } from './speed/machine.js';

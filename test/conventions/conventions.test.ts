@@ -76,7 +76,10 @@ describe('the layers', () => {
     ['src/coordinator/a.ts', "import { x } from '../replica/replica.js';"],
     ['src/client/a.ts', "import { x } from '../wire/channel-client.js';"],
     ['src/node/server.ts', "import { x } from '../wire/services.js';"],
-    ['cli/serve/serve.ts', "import { x } from '../src/server.js'; import { y } from 'commander';"],
+    [
+      'cli/commands/serve/serve.ts',
+      "import { x } from '../src/server.js'; import { y } from 'commander';",
+    ],
     ['cluster/main.ts', "import { x } from '../cli/config.js';"],
   ])('let pass, in %s: %s', (path, text) => {
     expect(complaints(layerViolations, path, text)).toEqual([]);

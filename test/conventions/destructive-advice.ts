@@ -23,44 +23,44 @@ export const ADVICE: readonly Advice[] = [
   {
     words: /(?:with|give|add) --(?:lease-)?ttl\b(?!-)/i,
     tests: {
-      'cli/commands/import.ts': keys('expires the permanent keys too'),
-      'cli/import/leased-keys.ts': keys('expire only the leased keys'),
+      'cli/commands/import/import.ts': keys('expires the permanent keys too'),
+      'cli/commands/import/leased-keys.ts': keys('expire only the leased keys'),
     },
   },
   {
     words: /with --restart|import again with /,
     tests: {
-      'cli/commands/import.ts': keys('expires the permanent keys too'),
-      'cli/import/foreign-export.ts': keys('the flags of Consul'),
-      'cli/import/import-run.ts': keys('advises --restart'),
-      'cli/import/resume-point.ts': keys('advises --restart'),
+      'cli/commands/import/import.ts': keys('expires the permanent keys too'),
+      'cli/input/foreign-export.ts': keys('the flags of Consul'),
+      'cli/commands/import/import-run.ts': keys('advises --restart'),
+      'cli/commands/import/resume-point.ts': keys('advises --restart'),
     },
   },
   {
     words: /--replace\b(?!-)/,
     tests: {
-      'cli/backup/other-data.ts': keys('options that each do what they say'),
-      'cli/backup/restore-command.ts': keys('a way to set a key back'),
-      'cli/backup/restore.ts': keys('options that each do what they say'),
+      'cli/commands/backup/other-data.ts': keys('options that each do what they say'),
+      'cli/commands/backup/restore.ts': keys('a way to set a key back'),
+      'cli/commands/backup/restore-run.ts': keys('options that each do what they say'),
     },
   },
   {
     words: /kvctl role (?:load|set)/,
     tests: {
-      'cli/access/change-access.ts': LOAD,
-      'cli/access/role.ts': LOAD,
-      'cli/backup/restore-access.ts': roles('a writer could not restore'),
-      'cli/backup/restore-command.ts': roles('a writer could not restore'),
-      'cli/path-arguments.ts': LOAD,
+      'cli/admin/access/change-access.ts': LOAD,
+      'cli/commands/access/role.ts': LOAD,
+      'cli/commands/backup/restore-access.ts': roles('a writer could not restore'),
+      'cli/commands/backup/restore.ts': roles('a writer could not restore'),
+      'cli/options/path-arguments.ts': LOAD,
       'src/maintenance/access-watch.ts': LOAD,
     },
   },
   {
     words: /--accept-loss/,
     tests: {
-      'cli/commands/repair.ts': ACCEPT_LOSS,
-      'cli/observe/findings.ts': ACCEPT_LOSS,
-      'cli/output/repair-view.ts': ACCEPT_LOSS,
+      'cli/commands/repair/repair.ts': ACCEPT_LOSS,
+      'cli/admin/findings/findings.ts': ACCEPT_LOSS,
+      'cli/admin/repair-view.ts': ACCEPT_LOSS,
       'src/core/errors.ts': ACCEPT_LOSS,
       'src/maintenance/record-repair.ts': ACCEPT_LOSS,
     },
@@ -80,8 +80,8 @@ export const ADVICE: readonly Advice[] = [
   {
     words: /kvctl cluster (?:rescue|remove|replace)|with --absent \$|add --yes/,
     tests: {
-      'cli/members/change-commands.ts': folders('without an absent node'),
-      'cli/observe/next-step.ts': SHRINK,
+      'cli/commands/cluster/run-change.ts': folders('without an absent node'),
+      'cli/admin/next-step.ts': SHRINK,
       'cluster/commands.ts': WIPE,
       'src/core/members/member-change.ts': SHRINK,
       'src/maintenance/members/address-book.ts': [
@@ -96,7 +96,7 @@ export const ADVICE: readonly Advice[] = [
     words:
       /\bempty (?:its|the) (?:data )?folder|start \S+ with an empty|folder can be deleted|neither is its data/i,
     tests: {
-      'cli/members/change-commands.ts': SHRINK,
+      'cli/commands/cluster/run-change.ts': SHRINK,
       'src/core/rebuild-advice.ts': folders('is emptied only if'),
       'src/io/observations.ts': ['system/long/copies', 'a replaced machine stays refused'],
       'src/maintenance/members/reconfiguration.ts': SHRINK,
@@ -106,11 +106,11 @@ export const ADVICE: readonly Advice[] = [
     words:
       /\b(?:delete|remove|move) (?:that file|its file|the (?:damaged )?(?:file|folder)s?|\$\{folder|it (?:first|to))/i,
     tests: {
-      'cli/backup/back-up.ts': keys('a file from a later time'),
-      'cli/cert/ca-folder.ts': keys('the files that cert renew names'),
-      'cli/cert/cert.ts': keys('the files that cert renew names'),
-      'cli/commands/cluster.ts': folders('a damaged store is offered'),
-      'cli/commands/verify.ts': folders('the file that verify names'),
+      'cli/commands/backup/backup-run.ts': keys('a file from a later time'),
+      'cli/commands/cert/ca-folder.ts': keys('the files that cert renew names'),
+      'cli/commands/cert/cert.ts': keys('the files that cert renew names'),
+      'cli/commands/cluster/cluster.ts': folders('a damaged store is offered'),
+      'cli/commands/repair/verify.ts': folders('the file that verify names'),
       'cluster/lifecycle.ts': WIPE,
       'cluster/state/state.ts': ['system/integration/cluster.slow', 'a damaged state file'],
     },
@@ -118,11 +118,11 @@ export const ADVICE: readonly Advice[] = [
   {
     words: /kvctl del\b|\bdelete (?:keys,|the keys|its value)|remove the dead letter/i,
     tests: {
-      'cli/backup/restore.ts': keys('a del --prefix that was interrupted'),
-      'cli/commands/del.ts': keys('a del --prefix that was interrupted'),
-      'cli/observe/findings.ts': FULL_DISK,
-      'cli/observe/load-findings.ts': FULL_DISK,
-      'cli/tolerance/change-preview.ts': FULL_DISK,
+      'cli/commands/backup/restore-run.ts': keys('a del --prefix that was interrupted'),
+      'cli/commands/keys/del.ts': keys('a del --prefix that was interrupted'),
+      'cli/admin/findings/findings.ts': FULL_DISK,
+      'cli/admin/findings/load-findings.ts': FULL_DISK,
+      'cli/commands/cluster/change-preview.ts': FULL_DISK,
       'src/client/queues/job-record.ts': DEAD_LETTER,
       'src/client/queues/queue.ts': DEAD_LETTER,
       'src/client/requests/entry.ts': keys('cannot be decoded'),

@@ -1,7 +1,7 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Client, credentials } from '@grpc/grpc-js';
-import type { errorView } from '../../cli/failure.js';
+import type { errorView } from '../../cli/output/failure.js';
 import type { createProgram } from '../../cli/program.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { asIs } from '../../src/wire/messages/services.js';
@@ -98,7 +98,10 @@ async function kvctlFacts(checkout: string, endpoints: string): Promise<string[]
     checkout,
     'cli/program.js',
   );
-  const failures = await loadModule<{ errorView: typeof errorView }>(checkout, 'cli/failure.js');
+  const failures = await loadModule<{ errorView: typeof errorView }>(
+    checkout,
+    'cli/output/failure.js',
+  );
   const folder = tempFolder();
   const prefix = `answers/${Date.now()}/`;
   const file = join(folder, 'lines.jsonl');
@@ -184,7 +187,7 @@ async function metricFacts(checkout: string, endpoint: string): Promise<string[]
     checkout,
     'src/wire/client/unary-client.js',
   );
-  const metrics = await loadModule<MetricsModule>(checkout, 'cli/serve/metrics.js');
+  const metrics = await loadModule<MetricsModule>(checkout, 'cli/commands/serve/metrics.js');
   const client = unary.openUnaryClient(endpoint, { timeoutMs: 40_000 });
   const text = await metrics.metricsText(await client.status());
   client.close();

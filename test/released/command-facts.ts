@@ -1,5 +1,5 @@
 import type { Command, Option } from 'commander';
-import type { EXIT, exitCodeOf } from '../../cli/exit-code.js';
+import type { EXIT, exitCodeOf } from '../../cli/output/failure.js';
 import type { ERROR_CODES, KvError } from '../../src/core/errors.js';
 
 /** A command that takes any number of arguments is recorded with up to this many. */

@@ -1,11 +1,11 @@
 import { writeFileSync } from 'node:fs';
 import { Command, InvalidArgumentError, Option } from 'commander';
-import { DEFECTS } from './defects.js';
-import { FAULT_NAMES, type FaultName } from './faults.js';
-import { toJsonLines } from './history.js';
+import { DEFECTS } from './defects/defects.js';
+import { FAULT_NAMES, type FaultName } from './world/faults.js';
+import { toJsonLines } from './clients/history.js';
 import { describeFailure, replayCommand, summarize, Totals, type RunSummary } from './report.js';
 import { run } from './run.js';
-import { SCENARIOS } from './scenarios.js';
+import { SCENARIOS } from './tests/scenarios.js';
 import { runMany, seedsFrom, wishOf, type Job } from './simulate.js';
 
 interface Flags {

@@ -1,5 +1,5 @@
 import type { Violation } from './check/evidence.js';
-import { describeEntry } from './history.js';
+import { describeEntry } from './clients/history.js';
 import type { RunResult } from './run.js';
 import type { Job } from './simulate.js';
 import { describeLaw, lawsOf, type Law } from './check/laws.js';

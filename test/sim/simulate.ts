@@ -1,12 +1,12 @@
 import { availableParallelism } from 'node:os';
 import { Worker } from 'node:worker_threads';
 import { built } from '../support/paths.js';
-import { DEFECTS } from './defects.js';
-import type { FaultName } from './faults.js';
-import { defaultRegions, regionalShape } from './regions.js';
+import { DEFECTS } from './defects/defects.js';
+import type { FaultName } from './world/faults.js';
+import { defaultRegions, regionalShape } from './world/regions.js';
 import { summarize, type RunSummary } from './report.js';
 import { run, type RunWish } from './run.js';
-import type { WorkloadName } from './workload.js';
+import type { WorkloadName } from './clients/workload.js';
 
 /** One run of many: plain data, since it goes to another thread. */
 export interface Job {

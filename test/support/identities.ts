@@ -1,5 +1,5 @@
 import { randomUUID } from 'node:crypto';
-import { pemOf } from '../../cli/cert/ca-folder.js';
+import { pemOf } from '../../cli/commands/cert/ca-folder.js';
 import {
   issue,
   issueAuthority,
@@ -8,7 +8,7 @@ import {
   subjectOf,
   type CertificateRequest,
   type Certified,
-} from '../../cli/cert/issue.js';
+} from '../../cli/commands/cert/issue.js';
 import * as x509 from '@peculiar/x509';
 import type { Validity } from '../../src/wire/tls/certificate.js';
 

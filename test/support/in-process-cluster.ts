@@ -1,7 +1,7 @@
 import { mkdirSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { loadConfig } from '../../cli/serve/config.js';
-import type { Settings } from '../../cli/settings.js';
+import { loadConfig } from '../../cli/commands/serve/config.js';
+import type { Settings } from '../../cli/options/settings.js';
 import { systemClock } from '../../src/io/ports/clock.js';
 import { runNode, type RunningNode } from '../../src/node/run-node.js';
 import type { SettingName } from '../../src/node/settings.js';

@@ -1,4 +1,4 @@
-import type { Settings } from '../../cli/settings.js';
+import type { Settings } from '../../cli/options/settings.js';
 import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
 import { IdentitySource } from '../../src/wire/tls/identity-source.js';
 

@@ -6,7 +6,7 @@ import { DONE, type IntroductionReply } from '../../src/io/messages/peer-rpcs.js
 import { createNode } from '../../src/node/create-node.js';
 import { seededRandom } from '../support/seeded-random.js';
 import { createVirtualTime } from '../support/virtual-time.js';
-import { onStage } from '../sim/stage.js';
+import { onStage } from '../sim/world/stage.js';
 
 const introduced: IntroductionReply = {
   kind: 'reply',

@@ -1,5 +1,5 @@
 import { useState } from 'preact/hooks';
-import { formatItems } from '../../output/durations.js';
+import { formatItems } from '../../output/format.js';
 import type { Latency, LevelPair } from '../api.js';
 import type { ViewProps } from './address.js';
 import { useAct, useLive } from './calls.js';

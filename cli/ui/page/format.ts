@@ -1,4 +1,4 @@
-import { formatCount, formatMs } from '../../output/durations.js';
+import { formatCount, formatMs } from '../../output/format.js';
 
 export const NONE = '–';
 

@@ -1,5 +1,5 @@
 import { randomBytes } from 'node:crypto';
-import { Latencies } from '../../../cli/bench/latencies.js';
+import { Latencies } from '../../../cli/admin/latencies.js';
 import { documentsOf } from './documents.js';
 import type { Data, Seen } from './task.js';
 

@@ -1,7 +1,7 @@
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { sharedBytesCodec } from '../../../cli/bench/bench-run.js';
-import { CaFolder } from '../../../cli/cert/ca-folder.js';
+import { sharedBytesCodec } from '../../../cli/commands/bench/bench-run.js';
+import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
 import { parseSetting } from '../../../src/node/settings.js';
 import { isListening } from '../../../cluster/node-process.js';
 import { connect, type Kv } from '../../../src/index.js';

@@ -1,4 +1,4 @@
-import { formatCount, formatItems } from '../../../cli/output/durations.js';
+import { formatCount, formatItems } from '../../../cli/output/format.js';
 import { ratioChart } from './chart.js';
 import { QUIET_CORES, sum } from './measured.js';
 import { markdownTable } from './page.js';

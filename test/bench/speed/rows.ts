@@ -1,4 +1,4 @@
-import { formatCount } from '../../../cli/output/durations.js';
+import { formatCount } from '../../../cli/output/format.js';
 import type { Data, Task } from './task.js';
 
 export interface Row extends Task {

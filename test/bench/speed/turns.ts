@@ -1,5 +1,5 @@
 import { availableParallelism } from 'node:os';
-import { formatCount } from '../../../cli/output/durations.js';
+import { formatCount } from '../../../cli/output/format.js';
 import { percentile } from '../percentiles.js';
 import { busySeconds } from './kernel-counts.js';
 import { cpuOf, QUIET_CORES, untilQuiet, sum } from './measured.js';

@@ -1,6 +1,6 @@
 import { readFileSync, rmSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { formatCount } from '../../../cli/output/durations.js';
+import { formatCount } from '../../../cli/output/format.js';
 import { MIN_MEMORY_BYTES } from '../../../src/core/memory-plan.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { builtCheckout } from '../../released/checkout.js';

@@ -1,7 +1,7 @@
 import { readFileSync, renameSync, rmSync, truncateSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
-import { verdictOn } from '../../../cli/commands/verify.js';
+import { verdictOn } from '../../../cli/commands/repair/verify.js';
 import type { KvError } from '../../../src/index.js';
 import { memoryStoreOpener } from '../../../src/io/memory-store.js';
 import { StoreError } from '../../../src/io/ports/store.js';

@@ -9,7 +9,7 @@ import {
 } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
-import { deleteUnder } from '../../../cli/commands/del.js';
+import { deleteUnder } from '../../../cli/commands/keys/del.js';
 import { bytesCodec } from '../../../src/client/codec.js';
 import { connect, json, type Kv, type KvError } from '../../../src/index.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';

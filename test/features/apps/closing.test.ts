@@ -5,7 +5,7 @@ import { quorateStore } from '../../../src/adapters/express-session.js';
 import { KeyvQuorate } from '../../../src/adapters/keyv.js';
 import { quorateDriver } from '../../../src/adapters/unstorage.js';
 import type { Kv } from '../../../src/index.js';
-import { onStage } from '../../sim/stage.js';
+import { onStage } from '../../sim/world/stage.js';
 import { upTo } from '../../support/shared-store.js';
 import { clientOn } from './sim-client.js';
 

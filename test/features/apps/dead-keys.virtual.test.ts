@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { prefixOf } from '../../../src/client/pattern-context.js';
 import type { Kv, ScanOptions } from '../../../src/index.js';
 import { connectTo } from '../watch/sim-watcher.js';
-import { onStage } from '../../sim/stage.js';
+import { onStage } from '../../sim/world/stage.js';
 import { all, upTo } from '../../support/shared-store.js';
 
 type Pages = (work: () => Promise<unknown>) => Promise<number[]>;

@@ -1,7 +1,7 @@
 import { once } from 'node:events';
 import { describe, expect, test } from 'vitest';
 import type { Job, Kv } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { clientOn, type Client } from './sim-client.js';
 

@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { watchesOf } from '../../../src/client/watch/watches.js';
 import { transactorOf } from '../../../src/client/transactions/inserts.js';
 import type { Kv, WorkOptions } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { upTo } from '../../support/shared-store.js';
 import { connectTo } from '../watch/sim-watcher.js';
 import { clientOn } from './sim-client.js';

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
-import { onStage } from '../../sim/stage.js';
+import { onStage } from '../../sim/world/stage.js';
 import { eventually } from '../../support/eventually.js';
 import { all, HOUR_MS, sharedStore } from '../../support/shared-store.js';
 import { clientOn } from './sim-client.js';

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import type { Kv, KvError, Version } from '../../../src/index.js';
-import { SortedEntries } from '../../sim/sorted-entries.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { SortedEntries } from '../../sim/world/sorted-entries.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 
 const NODES = ['n1', 'n2', 'n3'];
 /** Only the scene copies records. */

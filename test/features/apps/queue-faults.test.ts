@@ -1,9 +1,9 @@
 import { executionAsyncId } from 'node:async_hooks';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import type { Job, Kv, QueueWorker } from '../../../src/index.js';
-import { callLike } from '../../sim/wrap.js';
+import { callLike } from '../../sim/defects/wrap.js';
 import { connectTo } from '../watch/sim-watcher.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { clientOn } from './sim-client.js';
 

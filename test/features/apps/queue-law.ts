@@ -1,7 +1,7 @@
 import type { Link, NodeCall } from '../../../src/io/messages/link.js';
 import type { Violation } from '../../sim/check/evidence.js';
-import { createStream, type Stream } from '../../sim/seed.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { createStream, type Stream } from '../../sim/world/seed.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { clientOn, type Client } from './sim-client.js';
 

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
-import { callLike } from '../../sim/wrap.js';
+import { callLike } from '../../sim/defects/wrap.js';
 import { checkQueue } from './queue-law.js';
 
 test('without faults each job runs once, or until it is a dead letter', async () => {

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { KNOWS } from '../../../src/io/messages/link.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 
 const CONNECTIONS = 6;
 const WINDOW_MS = 50;

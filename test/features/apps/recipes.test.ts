@@ -11,7 +11,7 @@ import { mailer } from '../../../src/client/examples/recipes/mailer.js';
 import { isAllowed } from '../../../src/client/examples/recipes/rate-limiter.js';
 import { users } from '../../../src/client/examples/recipes/users.js';
 import { eventually } from '../../support/eventually.js';
-import { onStage } from '../../sim/stage.js';
+import { onStage } from '../../sim/world/stage.js';
 import { HOUR_MS, sharedStore, upTo } from '../../support/shared-store.js';
 import { clientOn, cutLink } from './sim-client.js';
 

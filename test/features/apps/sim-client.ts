@@ -2,11 +2,11 @@ import { connectThrough, type createClientThrough } from '../../../src/client/co
 import type { Kv } from '../../../src/index.js';
 import type { Link, NodeCall } from '../../../src/io/messages/link.js';
 import type { SystemPorts } from '../../../src/io/ports/system-ports.js';
-import { createSimLinker } from '../../sim/link-port.js';
-import { SimProcess } from '../../sim/process.js';
-import { createStream } from '../../sim/seed.js';
-import { wrapLinker } from '../../sim/wrap.js';
-import type { Stage } from '../../sim/stage.js';
+import { createSimLinker } from '../../sim/world/link-port.js';
+import { SimProcess } from '../../sim/world/process.js';
+import { createStream } from '../../sim/world/seed.js';
+import { wrapLinker } from '../../sim/defects/wrap.js';
+import type { Stage } from '../../sim/world/stage.js';
 
 export type Time = Pick<SystemPorts, 'clock' | 'timers'>;
 

@@ -4,7 +4,7 @@ import { quorateDriver } from '../../../src/adapters/unstorage.js';
 import { createClientThrough } from '../../../src/client/connect-through.js';
 import { createClient, json, type Kv } from '../../../src/index.js';
 import { startNode } from '../../../src/node/embedded.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { freePorts } from '../../support/ports.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { tempFolder } from '../../support/temp-folder.js';

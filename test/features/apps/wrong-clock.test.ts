@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { clientOn, type Time } from './sim-client.js';
 
 /** Clocks that are off by `shift`, and timers that go by the monotonic one. */

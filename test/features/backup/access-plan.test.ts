@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { planAccess } from '../../../cli/backup/access-plan.js';
+import { planAccess } from '../../../cli/commands/backup/access-plan.js';
 
 const byName = <T>(values: fc.Arbitrary<T>) =>
   fc

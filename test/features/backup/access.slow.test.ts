@@ -1,7 +1,7 @@
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { metricsText } from '../../../cli/serve/metrics.js';
+import { metricsText } from '../../../cli/commands/serve/metrics.js';
 import { text } from '../../support/fake-node.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { resultOf, startKvctl } from '../../support/kvctl.js';

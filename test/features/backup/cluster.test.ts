@@ -1,16 +1,16 @@
 import { expect, test } from 'vitest';
-import { backUpToPipe } from '../../../cli/backup/back-up.js';
-import { checkRestore, restore, Tally } from '../../../cli/backup/restore.js';
-import { select, selectKeys } from '../../../cli/backup/selection.js';
+import { backUpToPipe } from '../../../cli/commands/backup/backup-run.js';
+import { checkRestore, restore, Tally } from '../../../cli/commands/backup/restore-run.js';
+import { select, selectKeys } from '../../../cli/commands/backup/selection.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/kv.js';
 import type { Snapshot } from '../../../src/client/snapshots/snapshot.js';
 import { EMPTY_ACCESS, type AccessRecord } from '../../../src/core/access/access-record.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { collect } from '../../support/set-access.js';
-import type { Defect } from '../../sim/defect.js';
-import { wrapPeer, wrapStore } from '../../sim/wrap.js';
-import { NO_BYTES, type Stage } from '../../sim/stage.js';
+import type { Defect } from '../../sim/defects/defect.js';
+import { wrapPeer, wrapStore } from '../../sim/defects/wrap.js';
+import { NO_BYTES, type Stage } from '../../sim/world/stage.js';
 import { contentsOf, holdOn, jobFor, onQuietCluster, restoreInto } from './quiet-cluster.js';
 import { SimBackups } from './sim-backups.js';
 

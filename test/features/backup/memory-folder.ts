@@ -1,4 +1,4 @@
-import type { Append, Folder } from '../../../cli/backup/folder.js';
+import type { Append, Folder } from '../../../cli/commands/backup/folder.js';
 
 export class MemoryFolder implements Folder {
   readonly files = new Map<string, Buffer>();

@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest';
-import { BackupPace, type AskedNode } from '../../../cli/backup/pace.js';
+import { BackupPace, type AskedNode } from '../../../cli/commands/backup/pace.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { holdSnapshot } from '../../../src/client/snapshots/snapshot.js';
-import { NO_BYTES } from '../../sim/stage.js';
+import { NO_BYTES } from '../../sim/world/stage.js';
 import { onQuietCluster } from './quiet-cluster.js';
 
 /** A node that has answered `more` further requests each time it is asked. */

@@ -1,16 +1,21 @@
-import type { Chain } from '../../../cli/backup/chain.js';
-import { checkRestore, restore, Tally, type RestoreJob } from '../../../cli/backup/restore.js';
-import { select } from '../../../cli/backup/selection.js';
+import type { Chain } from '../../../cli/commands/backup/chain.js';
+import {
+  checkRestore,
+  restore,
+  Tally,
+  type RestoreJob,
+} from '../../../cli/commands/backup/restore-run.js';
+import { select } from '../../../cli/commands/backup/selection.js';
 import { bytesCodec } from '../../../src/client/codec.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/kv.js';
 import { holdSnapshot, type Snapshot } from '../../../src/client/snapshots/snapshot.js';
 import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
-import type { Defect } from '../../sim/defect.js';
-import { drawShape } from '../../sim/shape.js';
-import { Trace } from '../../sim/trace.js';
-import { World } from '../../sim/world.js';
-import { Stage } from '../../sim/stage.js';
+import type { Defect } from '../../sim/defects/defect.js';
+import { drawShape } from '../../sim/world/shape.js';
+import { Trace } from '../../sim/world/trace.js';
+import { World } from '../../sim/world/world.js';
+import { Stage } from '../../sim/world/stage.js';
 
 interface Wish {
   readonly nodes?: number;

@@ -5,9 +5,9 @@ import {
   restore,
   Tally,
   type RestoreJob,
-} from '../../../cli/backup/restore.js';
-import { asPartlyDone } from '../../../cli/backup/restore-command.js';
-import { selectKeys } from '../../../cli/backup/selection.js';
+} from '../../../cli/commands/backup/restore-run.js';
+import { asPartlyDone } from '../../../cli/commands/backup/restore.js';
+import { selectKeys } from '../../../cli/commands/backup/selection.js';
 import type { Kv } from '../../../src/client/kv.js';
 import { latin1Of } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';

@@ -7,7 +7,7 @@ import {
 import { hash32 } from '../../../src/core/records/hash.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import { collect } from '../../support/set-access.js';
-import { NO_BYTES, type Stage } from '../../sim/stage.js';
+import { NO_BYTES, type Stage } from '../../sim/world/stage.js';
 import { holdOn, onQuietCluster } from './quiet-cluster.js';
 
 const key = Buffer.from('k');

@@ -4,9 +4,9 @@ import type { Kv } from '../../../src/client/kv.js';
 import { holdSnapshot, type Snapshot } from '../../../src/client/snapshots/snapshot.js';
 import { momentMarginMs } from '../../../src/core/scans/moment.js';
 import type { NodeSnapshot } from '../../../src/io/messages/link.js';
-import { SILENCES } from '../../sim/pauses.js';
+import { SILENCES } from '../../sim/tests/pauses.js';
 import { connectTo } from '../watch/sim-watcher.js';
-import { NO_BYTES, type Stage } from '../../sim/stage.js';
+import { NO_BYTES, type Stage } from '../../sim/world/stage.js';
 import { onQuietCluster } from './quiet-cluster.js';
 
 /** Long enough that no timeout can be what ends a pause. */

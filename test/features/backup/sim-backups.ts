@@ -1,8 +1,13 @@
-import { backUp, type BackupJob } from '../../../cli/backup/back-up.js';
-import { openChain, readChain, removeOldChains, type Chain } from '../../../cli/backup/chain.js';
-import type { Line } from '../../../cli/backup/file-format.js';
-import { keyOf } from '../../../cli/backup/key-merge.js';
-import { CommandFailure } from '../../../cli/failure.js';
+import { backUp, type BackupJob } from '../../../cli/commands/backup/backup-run.js';
+import {
+  openChain,
+  readChain,
+  removeOldChains,
+  type Chain,
+} from '../../../cli/commands/backup/chain.js';
+import type { Line } from '../../../cli/commands/backup/file-format.js';
+import { keyOf } from '../../../cli/commands/backup/key-merge.js';
+import { CommandFailure } from '../../../cli/output/failure.js';
 import { jsonToBytes } from '../../../cli/output/byte-text.js';
 import { bytesCodec } from '../../../src/client/codec.js';
 import type { Kv } from '../../../src/client/kv.js';
@@ -11,11 +16,11 @@ import { KvError } from '../../../src/core/errors.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import { checkBackup, type Saved, type Taken } from '../../sim/check/backups.js';
 import type { Evidence, Violation } from '../../sim/check/evidence.js';
-import type { Defect } from '../../sim/defect.js';
-import type { History } from '../../sim/history.js';
-import { tokenOf } from '../../sim/recorded-client.js';
-import { createStream } from '../../sim/seed.js';
-import type { World } from '../../sim/world.js';
+import type { Defect } from '../../sim/defects/defect.js';
+import type { History } from '../../sim/clients/history.js';
+import { tokenOf } from '../../sim/clients/recorded-client.js';
+import { createStream } from '../../sim/world/seed.js';
+import type { World } from '../../sim/world/world.js';
 import { connectTo } from '../watch/sim-watcher.js';
 import { MemoryFolder } from './memory-folder.js';
 import { holdOn, onQuietCluster, restoreInto } from './quiet-cluster.js';

@@ -1,8 +1,8 @@
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
-import { StalenessProbe } from '../../../cli/bench/staleness.js';
-import { readEvents, type KnownEvents } from '../../../cli/observe/events.js';
-import { reportNodes, withNode } from '../../../cli/output/node-reports.js';
+import { StalenessProbe } from '../../../cli/admin/staleness.js';
+import { readEvents, type KnownEvents } from '../../../cli/commands/diagnose/events.js';
+import { reportNodes, withNode } from '../../../cli/admin/node-reports.js';
 import type { KeyPage, SeenValue, Staleness } from '../../../cli/ui/api.js';
 import { ClusterWatch } from '../../../cli/ui/cluster-watch.js';
 import { listKeys } from '../../../cli/ui/key-list.js';

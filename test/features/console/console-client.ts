@@ -1,6 +1,6 @@
 import { request, type IncomingHttpHeaders } from 'node:http';
 import { text } from 'node:stream/consumers';
-import type { Settings } from '../../../cli/settings.js';
+import type { Settings } from '../../../cli/options/settings.js';
 import type { Failure, CallInput, Name, CallOutput } from '../../../cli/ui/api.js';
 import { startConsole, type ConsoleFlags } from '../../../cli/ui/start-console.js';
 

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import type { Look } from '../../../cli/observe/look.js';
+import type { Look } from '../../../cli/admin/look.js';
 import { comparePartitions } from '../../../cli/ui/partition-map.js';
 
 /** What a node holds in partition 0: a number, a text if it runs 0.2.0, or nothing if it is silent. */

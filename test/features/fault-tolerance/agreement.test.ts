@@ -1,11 +1,11 @@
 // Readiness, ok-to-stop and the fault-tolerance report must agree on any layout.
 import fc from 'fast-check';
 import { beforeAll, expect, test } from 'vitest';
-import { placementOf, running, type Look } from '../../../cli/observe/look.js';
-import { reaches } from '../../../cli/observe/peers.js';
-import { Readiness } from '../../../cli/serve/readiness.js';
-import { checkStop } from '../../../cli/tolerance/stop-check.js';
-import { reportLiveTolerance } from '../../../cli/tolerance/unavailable-nodes.js';
+import { placementOf, running, type Look } from '../../../cli/admin/look.js';
+import { reaches } from '../../../cli/admin/peers.js';
+import { Readiness } from '../../../cli/commands/serve/readiness.js';
+import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
+import { reportLiveTolerance } from '../../../cli/admin/tolerance/unavailable-nodes.js';
 import { isCutOff } from '../../../src/core/cluster/fault-tolerance.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { cutFrom, DEFAULTS, lookAt, sampleRealStatus, withConditions, without } from './looks.js';

@@ -1,6 +1,6 @@
 import { beforeAll, expect, test } from 'vitest';
-import type { RepairRow } from '../../../cli/commands/repair.js';
-import { CatchUpState } from '../../../cli/tolerance/catch-up-state.js';
+import type { RepairRow } from '../../../cli/commands/repair/repair.js';
+import { CatchUpState } from '../../../cli/commands/cluster/catch-up-state.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { lookAt, sampleRealStatus, without } from './looks.js';
 

@@ -1,6 +1,6 @@
 // Builds the statuses of clusters with any layout from the status of one real node.
-import type { Look, Running } from '../../../cli/observe/look.js';
-import { reportNodes } from '../../../cli/output/node-reports.js';
+import type { Look, Running } from '../../../cli/admin/look.js';
+import { reportNodes } from '../../../cli/admin/node-reports.js';
 import type { MemberChangeReport } from '../../../src/io/messages/member-rpcs.js';
 import type {
   Conditions,

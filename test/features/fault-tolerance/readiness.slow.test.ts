@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
-import { reportNodes, withNode } from '../../../cli/output/node-reports.js';
-import { Readiness } from '../../../cli/serve/readiness.js';
-import { checkStop } from '../../../cli/tolerance/stop-check.js';
+import { reportNodes, withNode } from '../../../cli/admin/node-reports.js';
+import { Readiness } from '../../../cli/commands/serve/readiness.js';
+import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { connect } from '../../../src/index.js';
 import { systemPorts } from '../../../src/io/ports/system-ports.js';

@@ -1,18 +1,18 @@
 import { beforeAll, expect, test } from 'vitest';
-import { placementOf, type Look, type Running } from '../../../cli/observe/look.js';
-import { cutOffNote } from '../../../cli/observe/peers.js';
-import { MAX_PEER_WAIT_MS, Readiness } from '../../../cli/serve/readiness.js';
-import { warnOfDownMembers } from '../../../cli/tolerance/change-preview.js';
-import { forecastDisks } from '../../../cli/tolerance/disk-forecast.js';
+import { placementOf, type Look, type Running } from '../../../cli/admin/look.js';
+import { cutOffNote } from '../../../cli/admin/peers.js';
+import { MAX_PEER_WAIT_MS, Readiness } from '../../../cli/commands/serve/readiness.js';
+import { warnOfDownMembers } from '../../../cli/commands/cluster/change-preview.js';
+import { forecastDisks } from '../../../cli/admin/tolerance/disk-forecast.js';
 import {
   describeTradeOffs,
   findLayoutMistakes,
   warnOfLayout,
-} from '../../../cli/tolerance/layout-risks.js';
-import { checkStop } from '../../../cli/tolerance/stop-check.js';
-import { decideTurn, isOutOfService } from '../../../cli/tolerance/stop-turn.js';
-import { formatShare, formatTolerance } from '../../../cli/tolerance/tolerance-view.js';
-import { reportLiveTolerance } from '../../../cli/tolerance/unavailable-nodes.js';
+} from '../../../cli/admin/findings/layout-risks.js';
+import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
+import { decideTurn, isOutOfService } from '../../../cli/admin/tolerance/stop-turn.js';
+import { formatShare, formatTolerance } from '../../../cli/admin/tolerance/tolerance-view.js';
+import { reportLiveTolerance } from '../../../cli/admin/tolerance/unavailable-nodes.js';
 import { clusterIdOf } from '../../../src/core/cluster/cluster-id.js';
 import { isCutOff } from '../../../src/core/cluster/fault-tolerance.js';
 import { findIgnoredSettings, type ExplicitSettings } from '../../../src/node/ignored-settings.js';

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
-import { withNode } from '../../../cli/output/node-reports.js';
-import { waitForTurn } from '../../../cli/tolerance/prepare-stop.js';
+import { withNode } from '../../../cli/admin/node-reports.js';
+import { waitForTurn } from '../../../cli/commands/cluster/prepare-stop.js';
 import { STOP_INTENT_TTL_MS, StopAnnouncement } from '../../../src/node/stop-announcement.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { eventually } from '../../support/eventually.js';

@@ -17,7 +17,7 @@ import { PlacementGate } from '../../../src/replica/membership/placement-gate.js
 import { Guards } from '../../../src/replica/paxos/guards.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
-import { termsOf } from '../../sim/wrap.js';
+import { termsOf } from '../../sim/defects/wrap.js';
 import { putOf, recordAt, type OperationInput } from '../../unit/coordinator/fixture.js';
 import { applyCall } from '../../unit/replica/fixtures.js';
 import {

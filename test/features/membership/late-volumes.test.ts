@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { memberStateOf } from '../../../src/node/status.js';
-import { SimDisk } from '../../sim/disk.js';
-import { createStream } from '../../sim/seed.js';
+import { SimDisk } from '../../sim/world/disk.js';
+import { createStream } from '../../sim/world/seed.js';
 import { adding, onChangeStage, PARTITION, type ChangeStage } from './change-stage.js';
 
 type Folder = 'empty' | 'original' | 'trusted';

@@ -1,8 +1,8 @@
 import { planMemberChange, type MemberChange } from '../../../src/core/members/member-change.js';
 import { MEMBER_LIST, type MemberList } from '../../../src/core/members/member-list.js';
 import { problemIn } from '../../../src/maintenance/members/member-ports.js';
-import { createStream, type Stream } from '../../sim/seed.js';
-import type { World } from '../../sim/world.js';
+import { createStream, type Stream } from '../../sim/world/seed.js';
+import type { World } from '../../sim/world/world.js';
 import { isFragile } from './member-watch.js';
 
 const STEP_MS = 250;

@@ -15,8 +15,8 @@ import type { LocalReplica } from '../../../src/replica/local-replica.js';
 import type { StoredList } from '../../../src/replica/membership/list-store.js';
 import { MEMBER_LIST_KEY, unseal } from '../../../src/replica/store/meta.js';
 import type { ReplicaPlace } from '../../sim/check/evidence.js';
-import type { SimNode } from '../../sim/node.js';
-import type { World } from '../../sim/world.js';
+import type { SimNode } from '../../sim/world/node.js';
+import type { World } from '../../sim/world/world.js';
 import type { Law } from '../../sim/check/laws.js';
 
 /** Follows the member lists on all disks of a simulation, and checks the laws of member changes. */

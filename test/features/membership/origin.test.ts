@@ -1,7 +1,7 @@
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import { CaFolder } from '../../../cli/cert/ca-folder.js';
-import { loadConfig } from '../../../cli/serve/config.js';
+import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
+import { loadConfig } from '../../../cli/commands/serve/config.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { findOrigin } from '../../../src/node/origin.js';
 import { freePorts } from '../../support/ports.js';

@@ -1,7 +1,7 @@
 import { placesOf, selectPlaces, type NodePlace } from '../../../cluster/state/layout.js';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
-import { withNode } from '../../../cli/output/node-reports.js';
+import { withNode } from '../../../cli/admin/node-reports.js';
 import { withScratchCluster } from '../../../cluster/demo/growth-demo.js';
 import { pause, resume } from '../../../cluster/lifecycle.js';
 import { changeClientOf, startSpares } from '../../../cluster/members.js';
@@ -12,7 +12,7 @@ import { idsOf } from '../../../src/core/members/member-list.js';
 import { CONSISTENCY_LEVELS, type Consistency } from '../../../src/core/quorums/consistency.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
-import { createStream } from '../../sim/seed.js';
+import { createStream } from '../../sim/world/seed.js';
 import { whyNotAtomic, type RegisterCall } from './atomic-register.js';
 import { prepareRestart } from './quick-restart.js';
 

@@ -6,11 +6,11 @@ import {
   SimpleSpanProcessor,
 } from '@opentelemetry/sdk-trace-node';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
-import { diagnose } from '../../../cli/observe/doctor.js';
-import { findingsOf } from '../../../cli/observe/findings.js';
-import { askEach } from '../../../cli/observe/look.js';
-import { reportNodes } from '../../../cli/output/node-reports.js';
-import { metricsText } from '../../../cli/serve/metrics.js';
+import { diagnose } from '../../../cli/commands/diagnose/doctor.js';
+import { findingsOf } from '../../../cli/admin/findings/findings.js';
+import { askEach } from '../../../cli/admin/look.js';
+import { reportNodes } from '../../../cli/admin/node-reports.js';
+import { metricsText } from '../../../cli/commands/serve/metrics.js';
 import { bufferOf } from '../../../src/core/bytes.js';
 import { connect, type Kv } from '../../../src/index.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';

@@ -1,7 +1,7 @@
 import { chmodSync, statSync, cpSync, existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test, vi } from 'vitest';
-import { diagnose } from '../../../cli/observe/doctor.js';
+import { diagnose } from '../../../cli/commands/diagnose/doctor.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { eventually } from '../../support/eventually.js';
 import { TestCa } from '../../support/identities.js';

@@ -1,9 +1,9 @@
 import { beforeAll, expect, test } from 'vitest';
-import { findingsOf } from '../../../cli/observe/findings.js';
-import type { Look, Running, SeenMember } from '../../../cli/observe/look.js';
-import { reportedAt } from '../../../cli/observe/next-step.js';
-import { verdictOf } from '../../../cli/observe/verdict.js';
-import { reportNodes } from '../../../cli/output/node-reports.js';
+import { findingsOf } from '../../../cli/admin/findings/findings.js';
+import type { Look, Running, SeenMember } from '../../../cli/admin/look.js';
+import { reportedAt } from '../../../cli/admin/next-step.js';
+import { verdictOf } from '../../../cli/admin/verdict.js';
+import { reportNodes } from '../../../cli/admin/node-reports.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { REFUSED_COPY } from '../../../src/io/observations.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';

@@ -1,7 +1,7 @@
 import { beforeAll, expect, test } from 'vitest';
-import { findingsOf } from '../../../cli/observe/findings.js';
-import type { Look, Running } from '../../../cli/observe/look.js';
-import { reportNodes } from '../../../cli/output/node-reports.js';
+import { findingsOf } from '../../../cli/admin/findings/findings.js';
+import type { Look, Running } from '../../../cli/admin/look.js';
+import { reportNodes } from '../../../cli/admin/node-reports.js';
 import type { PeerStatusReport } from '../../../src/wire/messages/reports.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 

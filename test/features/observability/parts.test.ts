@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { traceText } from '../../../cli/observe/trace-view.js';
+import { traceText } from '../../../cli/admin/trace-view.js';
 import { encodeTraceParent, parseTraceParent } from '../../../src/core/traceparent.js';
 import { silentLog, type LogFields } from '../../../src/io/ports/log.js';
 import { BUCKETS_MS, Histogram } from '../../../src/observe/histogram.js';

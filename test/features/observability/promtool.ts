@@ -1,8 +1,8 @@
 import { execFile } from 'node:child_process';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { running, type Look } from '../../../cli/observe/look.js';
-import { metricsText } from '../../../cli/serve/metrics.js';
+import { running, type Look } from '../../../cli/admin/look.js';
+import { metricsText } from '../../../cli/commands/serve/metrics.js';
 import { ROOT } from '../../support/paths.js';
 import { tempFolder } from '../../support/temp-folder.js';
 

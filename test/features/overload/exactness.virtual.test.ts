@@ -8,7 +8,7 @@ import { compareVersions, versionBelow, type Version } from '../../../src/core/r
 import { json, type Kv, type KvError } from '../../../src/index.js';
 import { upTo } from '../../support/shared-store.js';
 import { around } from '../transactions/interference.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { moveClientsAway } from './storm.js';
 
 const KEYS = ['a', 'b', 'c'];

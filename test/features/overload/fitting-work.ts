@@ -1,7 +1,7 @@
 import type { Kv, KvError } from '../../../src/index.js';
 import { upTo } from '../../support/shared-store.js';
-import { createStream, type Stream } from '../../sim/seed.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { createStream, type Stream } from '../../sim/world/seed.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 
 const TIMEOUT_MS = 5_000;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;

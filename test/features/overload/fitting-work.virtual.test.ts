@@ -6,7 +6,7 @@ import { Window } from '../../../src/core/load/window.js';
 import type { Kv } from '../../../src/index.js';
 import { upTo } from '../../support/shared-store.js';
 import { around } from '../transactions/interference.js';
-import { onStage } from '../../sim/stage.js';
+import { onStage } from '../../sim/world/stage.js';
 import { drawMix, failuresOf, keysOf, type Mix } from './fitting-work.js';
 
 const SEEDS = Number(process.env['FITTING_SEEDS'] ?? 16);

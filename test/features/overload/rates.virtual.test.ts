@@ -4,7 +4,7 @@ import { describe, expect, test } from 'vitest';
 import { quorateStore } from '../../../src/adapters/express-session.js';
 import type { Kv, KvError } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { CALLS, moveClientsAway, storm, successesPerSecond } from './storm.js';
 
 /** Clients are 40 ms away. All times are virtual. */

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
-import { onStage } from '../../sim/stage.js';
+import { onStage } from '../../sim/world/stage.js';
 import { around } from '../transactions/interference.js';
 
 test('a lock stays held while each write waits for 40 % of its time to live', () =>

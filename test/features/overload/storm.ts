@@ -1,5 +1,5 @@
 import { KvError, type Kv } from '../../../src/index.js';
-import type { Stage } from '../../sim/stage.js';
+import type { Stage } from '../../sim/world/stage.js';
 
 /** Gives the clients of the stage a round trip of about 40 ms. */
 export function moveClientsAway({ world }: Stage): void {

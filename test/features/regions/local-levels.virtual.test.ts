@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest';
 import type { ChangeStage } from '../membership/change-stage.js';
 import { lawsOf } from '../../sim/check/laws.js';
-import { cutRegion } from '../../sim/faults.js';
-import { REGION_ROUND_TRIP_MS, regionalShape } from '../../sim/regions.js';
+import { cutRegion } from '../../sim/world/faults.js';
+import { REGION_ROUND_TRIP_MS, regionalShape } from '../../sim/world/regions.js';
 import { run } from '../../sim/run.js';
 import { inRegions, underLoad } from './stage.js';
 

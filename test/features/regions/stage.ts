@@ -1,6 +1,6 @@
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import { onChangeStage, type ChangeStage, type Setting } from '../membership/change-stage.js';
-import { separateRegions } from '../../sim/regions.js';
+import { separateRegions } from '../../sim/world/regions.js';
 
 /** Plays a scene with n1 to n3 in the east, n4 to n6 in the west, and so on. Clients are in the east. */
 export function inRegions(

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
-import { identityNotes } from '../../../cli/cert/identity-notes.js';
-import { serveMetrics } from '../../../cli/serve/metrics.js';
+import { identityNotes } from '../../../cli/admin/identity-notes.js';
+import { serveMetrics } from '../../../cli/commands/serve/metrics.js';
 import { reportWithoutIdentity, warnOfExposure } from '../../../src/node/exposure.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { days } from '../../support/identities.js';

@@ -2,15 +2,15 @@ import { chmodSync, copyFileSync, mkdirSync, readFileSync, statSync, writeFileSy
 import { join } from 'node:path';
 import { inspect } from 'node:util';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
-import { CaFolder } from '../../../cli/cert/ca-folder.js';
-import { loadConfig } from '../../../cli/serve/config.js';
+import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
+import { loadConfig } from '../../../cli/commands/serve/config.js';
 import { parseSetting } from '../../../src/node/settings.js';
 import { connect } from '../../../src/index.js';
 import { isSignedBy } from '../../../src/wire/tls/certificate.js';
 import { endpointsOf, parseIdentity, type Identity } from '../../../src/wire/tls/identity.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { DAY_MS, TestCa } from '../../support/identities.js';
-import { openIdentity } from '../../../cli/settings.js';
+import { openIdentity } from '../../../cli/options/settings.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 const MEMBERS = parseSetting('members', 'n1=127.0.0.1:1/a,n2=[::1]:2/b,n3=localhost:3', 'members');

@@ -3,7 +3,7 @@ import { copyFileSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { beforeAll, expect, test } from 'vitest';
-import type { KubernetesSecret } from '../../../cli/cert/kubernetes.js';
+import type { KubernetesSecret } from '../../../cli/commands/cert/kubernetes.js';
 import { parseIdentity } from '../../../src/wire/tls/identity.js';
 import { kvctl, kvctlOk } from '../../support/kvctl.js';
 import { tempFolder } from '../../support/temp-folder.js';

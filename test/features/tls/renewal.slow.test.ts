@@ -1,8 +1,8 @@
 import { copyFileSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { CaFolder } from '../../../cli/cert/ca-folder.js';
-import { loadConfig } from '../../../cli/serve/config.js';
+import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
+import { loadConfig } from '../../../cli/commands/serve/config.js';
 import { runNode, type RunningNode } from '../../../src/node/run-node.js';
 import { parseIdentity } from '../../../src/wire/tls/identity.js';
 import { kvctl, type KvctlResult } from '../../support/kvctl.js';

@@ -1,7 +1,7 @@
 import { readFileSync, rmSync } from 'node:fs';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { identityNotes } from '../../../cli/cert/identity-notes.js';
-import { serveMetrics } from '../../../cli/serve/metrics.js';
+import { identityNotes } from '../../../cli/admin/identity-notes.js';
+import { serveMetrics } from '../../../cli/commands/serve/metrics.js';
 import { connect } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
 import { days, TestCa, type IdentityOptions } from '../../support/identities.js';

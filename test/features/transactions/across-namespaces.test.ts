@@ -1,7 +1,7 @@
 import { expect, expectTypeOf, test } from 'vitest';
 import { json, type Entry, type Kv } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 
 function scene(play: (kv: Kv<string>, stage: Stage) => Promise<void>): () => Promise<void> {
   return () => onStage(3, {}, async (stage) => play(await stage.connect(), stage));

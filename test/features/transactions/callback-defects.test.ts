@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { PendingCommit } from '../../../src/client/transactions/callback/pending-commit.js';
-import { NO_BYTES, onStage } from '../../sim/stage.js';
+import { NO_BYTES, onStage } from '../../sim/world/stage.js';
 import { around } from './interference.js';
 import { RecordedCallbacks } from './recorded-callbacks.js';
 

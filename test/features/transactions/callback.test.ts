@@ -8,7 +8,7 @@ import {
   type TransactionContext,
   type TransactionWrites,
 } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { around, beforeDecision, losingAnswer, refusals, withoutHedging } from './interference.js';
 

@@ -19,8 +19,8 @@ import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js'
 import { HeldMoment } from '../../../src/replica/snapshots/held-moment.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { SimBackups } from '../backup/sim-backups.js';
-import { SortedEntries } from '../../sim/sorted-entries.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { SortedEntries } from '../../sim/world/sorted-entries.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import {
   afterDecision,
   around,

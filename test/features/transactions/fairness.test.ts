@@ -4,7 +4,7 @@ import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import type { Kv } from '../../../src/index.js';
 import { SUCCEEDED, type NodeAnswer } from '../../../src/io/messages/link.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { upTo } from '../../support/shared-store.js';
 import { FakeCluster, type Behaviour } from '../../unit/client/fake-cluster.js';
 import { withoutGuards } from './interference.js';

@@ -16,8 +16,8 @@ import type { StoreView } from '../../../src/io/ports/store.js';
 import { HeldMoment } from '../../../src/replica/snapshots/held-moment.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
-import { textOf } from '../../sim/sorted-entries.js';
-import { NO_BYTES, onStage } from '../../sim/stage.js';
+import { textOf } from '../../sim/world/sorted-entries.js';
+import { NO_BYTES, onStage } from '../../sim/world/stage.js';
 import { around, beforeDecision, refusals, withoutSettling } from './interference.js';
 
 const KEY = Buffer.from('a');

@@ -8,7 +8,7 @@ import { parseRequestId } from '../../../src/core/paxos/request-id.js';
 import { ABORTED, decisionKey } from '../../../src/core/transactions/decision.js';
 import type { Intent } from '../../../src/core/transactions/intent.js';
 import { encodeTransaction } from '../../../src/core/transactions/transaction.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { bytes, getOf, NO_BYTES, versionAt } from '../../unit/coordinator/fixture.js';
 import { around } from './interference.js';
 

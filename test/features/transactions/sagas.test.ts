@@ -4,8 +4,8 @@ import { ClusterIdentity } from '../../../src/replica/membership/cluster-identit
 import { hotel, type Partner } from '../../../src/client/examples/recipes/hotel.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { clientOn, type Client } from '../apps/sim-client.js';
-import { callLike } from '../../sim/wrap.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { callLike } from '../../sim/defects/wrap.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { Gate, losingAnswer } from './interference.js';
 
 function scene(

@@ -2,8 +2,8 @@ import { expect, test } from 'vitest';
 import { Transactions } from '../../../src/coordinator/transactions/transactions.js';
 import { refused } from '../../../src/replica/failure.js';
 import { RpcDispatcher } from '../../../src/replica/membership/rpc-dispatcher.js';
-import type { SimNode } from '../../sim/node.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import type { SimNode } from '../../sim/world/node.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { around, beforeDecision, halfApplied, withoutHedging, type Gate } from './interference.js';
 
 /** Starts a commit of two keys, and returns when it waits at the gate. */

@@ -6,7 +6,7 @@ import { Round } from '../../../src/coordinator/paxos/round.js';
 import { ReadOperation } from '../../../src/coordinator/read-operation.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import {
   around,
   beforeDecision,

@@ -2,8 +2,8 @@ import type { Kv } from '../../../src/client/kv.js';
 import { hasIntent, isTombstone } from '../../../src/core/records/record.js';
 import { isDecisionKey } from '../../../src/core/transactions/decision.js';
 import { ALL_RECORDS, userKeyOf } from '../../../src/replica/store/layout.js';
-import type { Stream } from '../../sim/seed.js';
-import type { World } from '../../sim/world.js';
+import type { Stream } from '../../sim/world/seed.js';
+import type { World } from '../../sim/world/world.js';
 import { broken } from './laws.js';
 import { PAIRED, type RecordedTransactions } from './recorded-transactions.js';
 

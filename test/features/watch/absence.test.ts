@@ -6,7 +6,7 @@ import { systemClock } from '../../../src/io/ports/clock.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
 import { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 import { checkWatch, type WatchEvent } from '../../sim/check/watches.js';
-import type { HistoryEntry } from '../../sim/history.js';
+import type { HistoryEntry } from '../../sim/clients/history.js';
 
 // A round that finds no record stores a tombstone whose version is the tombstone GC horizon.
 

@@ -1,6 +1,6 @@
 import { afterEach, describe, expect, test, vi } from 'vitest';
 import { json, type Cached, type CachedOptions, type Kv } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { clientOn, cutLink } from '../apps/sim-client.js';
 
 afterEach(() => void vi.restoreAllMocks());

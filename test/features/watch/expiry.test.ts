@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { onStage } from '../../sim/stage.js';
+import { onStage } from '../../sim/world/stage.js';
 import { Seen } from './seen.js';
 
 test.each([1, 3, 6])('on %i nodes, a watch that asks for it reports each expiry once', (nodes) =>

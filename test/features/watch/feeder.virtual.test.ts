@@ -17,7 +17,7 @@ import { ExchangeTurns } from '../../../src/maintenance/anti-entropy/exchange-tu
 import { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
-import { NO_BYTES, onStage, type Stage } from '../../sim/stage.js';
+import { NO_BYTES, onStage, type Stage } from '../../sim/world/stage.js';
 
 const ALL = ['n1', 'n2', 'n3'];
 /** Replicas are compared only when a test says so, or to move the tombstone GC horizon. */

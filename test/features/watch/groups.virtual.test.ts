@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv, WatchOptions } from '../../../src/index.js';
 import { KNOWS, type PageRequest } from '../../../src/io/messages/link.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { Seen } from './seen.js';
 import { connectTo } from './sim-watcher.js';
 

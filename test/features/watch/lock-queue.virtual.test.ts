@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
-import type { SimNode } from '../../sim/node.js';
+import type { SimNode } from '../../sim/world/node.js';
 import { connectTo } from './sim-watcher.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 
 /** Lets a connection for each name wait for the lock `jobs`, one after the other. */
 async function lineUp(stage: Stage, names: string): Promise<string[]> {

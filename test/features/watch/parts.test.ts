@@ -13,7 +13,7 @@ import {
 } from '../../../src/core/watch/range-table.js';
 import { decodeResumeToken, encodeResumeToken } from '../../../src/core/watch/resume-token.js';
 import { checkWatch, type WatchEvent } from '../../sim/check/watches.js';
-import type { HistoryEntry } from '../../sim/history.js';
+import type { HistoryEntry } from '../../sim/clients/history.js';
 
 const SEEDED = { seed: 22, numRuns: 300 };
 const bytesOf = (minLength: number, maxLength: number) =>

@@ -2,10 +2,10 @@ import { describe, expect, test } from 'vitest';
 import { jsonCodec, type WatchOptions } from '../../../src/index.js';
 import { FakeCluster } from '../../unit/client/fake-cluster.js';
 import { outcomeUnderTime } from '../../unit/client/outcome-under-time.js';
-import type { SimNode } from '../../sim/node.js';
+import type { SimNode } from '../../sim/world/node.js';
 import { Seen } from './seen.js';
 import { connectTo } from './sim-watcher.js';
-import { onStage } from '../../sim/stage.js';
+import { onStage } from '../../sim/world/stage.js';
 
 function many(value: string, count = 30): [string, string][] {
   return Array.from({ length: count }, (_, i) => [`k${i}`, value]);

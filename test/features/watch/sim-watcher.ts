@@ -5,11 +5,11 @@ import { formatVersion } from '../../../src/core/records/version.js';
 import { decodeResumeToken } from '../../../src/core/watch/resume-token.js';
 import type { Link, Linker, PageRequest } from '../../../src/io/messages/link.js';
 import { eventOf, type WatchEvent, type WatchLog } from '../../sim/check/watches.js';
-import { createSimLinker, type SimPage } from '../../sim/link-port.js';
-import { SimProcess, START_WALL_MS } from '../../sim/process.js';
-import { tokenOf } from '../../sim/recorded-client.js';
-import { createStream, type Stream } from '../../sim/seed.js';
-import type { World } from '../../sim/world.js';
+import { createSimLinker, type SimPage } from '../../sim/world/link-port.js';
+import { SimProcess, START_WALL_MS } from '../../sim/world/process.js';
+import { tokenOf } from '../../sim/clients/recorded-client.js';
+import { createStream, type Stream } from '../../sim/world/seed.js';
+import type { World } from '../../sim/world/world.js';
 
 const CATCH_UP_WITHIN_MS = 60_000;
 /** The fault `drift` changes the speed of a clock by less than this. */

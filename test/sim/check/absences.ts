@@ -1,4 +1,4 @@
-import type { History } from '../history.js';
+import type { History } from '../clients/history.js';
 import { laterOf, type Evidence } from './evidence.js';
 
 /**

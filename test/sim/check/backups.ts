@@ -1,5 +1,5 @@
 import { DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
-import { isRoundKey, isWrite, type History, type HistoryEntry } from '../history.js';
+import { isRoundKey, isWrite, type History, type HistoryEntry } from '../clients/history.js';
 import type { Evidence, Violation } from './evidence.js';
 import type { Law } from './laws.js';
 

@@ -1,5 +1,5 @@
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
-import type { HistoryEntry } from '../history.js';
+import type { HistoryEntry } from '../clients/history.js';
 import type { Violation } from './evidence.js';
 
 /** A call of the only connection that uses its key. */

@@ -4,7 +4,7 @@ import {
   observationsOf,
   type History,
   type HistoryEntry,
-} from '../history.js';
+} from '../clients/history.js';
 import { laterOf, type Evidence, type Violation } from './evidence.js';
 
 /** A version that a key had when the operation ended. */

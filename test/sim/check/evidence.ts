@@ -1,4 +1,4 @@
-import type { HistoryEntry } from '../history.js';
+import type { HistoryEntry } from '../clients/history.js';
 import type { Law } from './laws.js';
 
 /** What the simulation knows of a run beside what its clients saw. */

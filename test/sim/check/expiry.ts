@@ -1,5 +1,5 @@
 import { parseVersion, type Version } from '../../../src/core/records/version.js';
-import { isWrite, observationsOf, type History, type HistoryEntry } from '../history.js';
+import { isWrite, observationsOf, type History, type HistoryEntry } from '../clients/history.js';
 import { isExpired, isGivenUp, stampOf, type Evidence, type Violation } from './evidence.js';
 
 /** When the write with this stamp expires, in wall-clock ms. Infinity if it never does. */

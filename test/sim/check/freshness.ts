@@ -1,5 +1,5 @@
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
-import { isWrite, observationsOf, type History, type HistoryEntry } from '../history.js';
+import { isWrite, observationsOf, type History, type HistoryEntry } from '../clients/history.js';
 import { laterOf, stampOf, type Evidence, type Violation } from './evidence.js';
 import { expiryOf, mayHaveExpired } from './expiry.js';
 import { overlap, replicasIn, shareIn, survivesLoss, type Share } from './levels.js';

@@ -1,4 +1,4 @@
-import { isWrite, observationsOf, type History, type HistoryEntry } from '../history.js';
+import { isWrite, observationsOf, type History, type HistoryEntry } from '../clients/history.js';
 import { isExpired, isGivenUp, stampOf, type Evidence, type Violation } from './evidence.js';
 
 /**

@@ -1,4 +1,4 @@
-import { isRoundKey, isWrite, type History, type HistoryEntry } from '../history.js';
+import { isRoundKey, isWrite, type History, type HistoryEntry } from '../clients/history.js';
 import type { Violation } from './evidence.js';
 import { judgeRegister, type RegisterCall } from './register.js';
 

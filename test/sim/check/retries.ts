@@ -1,4 +1,4 @@
-import { isWrite, type History } from '../history.js';
+import { isWrite, type History } from '../clients/history.js';
 import { stampOf, type Evidence, type Violation } from './evidence.js';
 
 /**

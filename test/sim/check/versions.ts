@@ -1,6 +1,6 @@
 import { DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
 import { parseVersion } from '../../../src/core/records/version.js';
-import { isWrite, observationsOf, type History, type HistoryEntry } from '../history.js';
+import { isWrite, observationsOf, type History, type HistoryEntry } from '../clients/history.js';
 import type { Evidence, Violation } from './evidence.js';
 
 /** If a node's last stamp is this far ahead of its wall clock, that clock was set back. */

@@ -1,7 +1,7 @@
 import type { Change } from '../../../src/client/watch/change.js';
 import { formatVersion, parseVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
-import type { FoundEntry, History, HistoryEntry } from '../history.js';
-import { tokenOf } from '../recorded-client.js';
+import type { FoundEntry, History, HistoryEntry } from '../clients/history.js';
+import { tokenOf } from '../clients/recorded-client.js';
 import type { Evidence, Violation } from './evidence.js';
 import type { Law } from './laws.js';
 

@@ -1,6 +1,6 @@
 import { DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
 import { parseVersion } from '../../../src/core/records/version.js';
-import { isWrite, type History } from '../history.js';
+import { isWrite, type History } from '../clients/history.js';
 import { stampOf, type Evidence, type Violation } from './evidence.js';
 
 /**

@@ -47,7 +47,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
     tests: [/^test\/features\/membership\//, /^test\/unit\/maintenance\/address-book/],
   },
   restore: {
-    code: [/^cli\/backup\/(restore|chain|key-merge|selection)\./],
+    code: [/^cli\/commands\/backup\/(restore-run|chain|key-merge|selection)\./],
     tests: [/^test\/features\/backup\/(cluster|files|restore)/],
   },
 };

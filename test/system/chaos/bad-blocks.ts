@@ -2,7 +2,7 @@ import { readdirSync } from 'node:fs';
 import { Problem } from '../../../cluster/problem.js';
 import { connect } from '../../../src/index.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
-import type { Stream } from '../../sim/seed.js';
+import type { Stream } from '../../sim/world/seed.js';
 import { damageBlock } from '../../support/damaged-block.js';
 import { BULK_PREFIX } from './bulk.js';
 import { clientIdentity, recover, type ChaosCluster } from './cluster.js';

@@ -1,6 +1,6 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { connect, json, KvError, type Kv } from '../../../src/index.js';
-import { createStream, type Stream } from '../../sim/seed.js';
+import { createStream, type Stream } from '../../sim/world/seed.js';
 
 export const BANK_PREFIX = 'lin/bank/';
 const ACCOUNTS = ['0', '1', '2', '3', '4', '5'];

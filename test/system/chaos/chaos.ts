@@ -1,10 +1,10 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { judge } from '../../sim/run.js';
 import type { Violation } from '../../sim/check/evidence.js';
-import type { HistoryEntry } from '../../sim/history.js';
-import type { Surroundings } from '../../sim/recorded-client.js';
-import { Recorder } from '../../sim/recorder.js';
-import { createStream } from '../../sim/seed.js';
+import type { HistoryEntry } from '../../sim/clients/history.js';
+import type { Surroundings } from '../../sim/clients/recorded-client.js';
+import { Recorder } from '../../sim/clients/recorder.js';
+import { createStream } from '../../sim/world/seed.js';
 import { damageAllNodes } from './bad-blocks.js';
 import { writeBulk } from './bulk.js';
 import { ChaosClient } from './client.js';

@@ -5,7 +5,7 @@ import { systemClock } from '../../../src/io/ports/clock.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
 import { systemTimers } from '../../../src/io/ports/timers.js';
 import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
-import { optionsOf, RecordedClient, tokenOf, type Ask } from '../../sim/recorded-client.js';
+import { optionsOf, RecordedClient, tokenOf, type Ask } from '../../sim/clients/recorded-client.js';
 import { clientIdentity } from './cluster.js';
 import { witnessed } from './witnessed-link.js';
 

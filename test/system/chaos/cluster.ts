@@ -6,7 +6,7 @@ import { KvError } from '../../../src/core/errors.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { FaultyDisk, faultyDisksIn } from '../disk/faulty-disk.js';
-import type { Stream } from '../../sim/seed.js';
+import type { Stream } from '../../sim/world/seed.js';
 import { endAll, type Begin, type Fault, type Victims } from './faults.js';
 
 const RETRY_MS = 250;

@@ -1,6 +1,6 @@
 import type { Member } from '../../../src/core/cluster/placement.js';
 import { laterOf, type Evidence, type StoredRecord } from '../../sim/check/evidence.js';
-import { isRoundKey, isWrite, observationsOf, type History } from '../../sim/history.js';
+import { isRoundKey, isWrite, observationsOf, type History } from '../../sim/clients/history.js';
 
 /**
  * Builds the checker's evidence from what clients saw, because real disks cannot be inspected.

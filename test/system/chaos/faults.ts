@@ -1,7 +1,7 @@
 import { constants } from 'node:os';
 import type { NodeView } from '../../../cluster/node-view.js';
 import type { DiskFault, FaultyDisk } from '../disk/faulty-disk.js';
-import type { Stream } from '../../sim/seed.js';
+import type { Stream } from '../../sim/world/seed.js';
 
 /** The nodes into which faults are injected. */
 export interface Victims {

@@ -1,6 +1,6 @@
 import { writeFileSync } from 'node:fs';
 import { Command, InvalidArgumentError, Option } from 'commander';
-import { toJsonLines } from '../../sim/history.js';
+import { toJsonLines } from '../../sim/clients/history.js';
 import { builtUrl } from '../../support/paths.js';
 import { Host, runAgainOnOwnHost } from '../hosts/host.js';
 import { chaos, type ChaosResult, type ChaosWish } from './chaos.js';

@@ -1,5 +1,5 @@
 import { isUndecided } from '../../sim/check/linearizable.js';
-import { describeEntry, type HistoryEntry } from '../../sim/history.js';
+import { describeEntry, type HistoryEntry } from '../../sim/clients/history.js';
 import type { ChaosResult } from './chaos.js';
 import type { UpgradeResult } from './upgrade.js';
 import { describeLaw } from '../../sim/check/laws.js';

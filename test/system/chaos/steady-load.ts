@@ -1,5 +1,5 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Latencies } from '../../../cli/bench/latencies.js';
+import { Latencies } from '../../../cli/admin/latencies.js';
 import type { Kv } from '../../../src/index.js';
 
 const KEYS = 20_000;

@@ -1,16 +1,16 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Latencies, type LatencySummary } from '../../../cli/bench/latencies.js';
+import { Latencies, type LatencySummary } from '../../../cli/admin/latencies.js';
 import { restartRolling } from '../../../cluster/lifecycle.js';
 import * as today from '../../../src/index.js';
 import { kvctlOf } from '../../released/checkout.js';
 import { loadModule } from '../../released/releases.js';
-import { createStream } from '../../sim/seed.js';
+import { createStream } from '../../sim/world/seed.js';
 import { kvctlOk } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
 import { chaos, type ChaosResult, type ChaosWish, type Play } from './chaos.js';
 import { startLocalCluster } from './local-cluster.js';
 import { SteadyLoad } from './steady-load.js';
-import { runClosedLoop } from '../../../cli/bench/load.js';
+import { runClosedLoop } from '../../../cli/commands/bench/load.js';
 
 export interface UpgradeWish extends ChaosWish {
   /** The folder in which the earlier release is built. */

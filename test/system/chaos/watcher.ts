@@ -1,8 +1,8 @@
 import { connect, formatVersion, type Kv } from '../../../src/index.js';
 import { checkWatch, eventOf, type WatchEvent, type WatchLog } from '../../sim/check/watches.js';
-import { tokenOf } from '../../sim/recorded-client.js';
+import { tokenOf } from '../../sim/clients/recorded-client.js';
 import type { Evidence, Violation } from '../../sim/check/evidence.js';
-import type { History } from '../../sim/history.js';
+import type { History } from '../../sim/clients/history.js';
 import { eventually } from '../../support/eventually.js';
 import { BULK_PREFIX } from './bulk.js';
 import { BANK_PREFIX } from './bank.js';

@@ -1,5 +1,5 @@
 import type { Link, Linker, NodeAnswer, NodeCall, Welcome } from '../../../src/io/messages/link.js';
-import type { ClientWitness } from '../../sim/recorder.js';
+import type { ClientWitness } from '../../sim/clients/recorder.js';
 
 /** Wraps a linker, so that `witness` sees every call and every answer. */
 export function witnessed(linker: Linker, witness: ClientWitness): Linker {

@@ -1,5 +1,5 @@
-import type { Stream } from '../../sim/seed.js';
-import type { Ask } from '../../sim/recorded-client.js';
+import type { Stream } from '../../sim/world/seed.js';
+import type { Ask } from '../../sim/clients/recorded-client.js';
 import type { ChaosClient } from './client.js';
 
 /** A few hot keys and more cold ones. All are replaced after a number of operations. */

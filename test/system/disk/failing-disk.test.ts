@@ -7,7 +7,7 @@ import type { Kv } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
 import { untilReady, untilState } from '../../support/readiness.js';
 import { all } from '../../support/shared-store.js';
-import { createStream } from '../../sim/seed.js';
+import { createStream } from '../../sim/world/seed.js';
 import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const { EIO, EMFILE } = constants.errno;

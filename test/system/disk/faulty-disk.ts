@@ -1,7 +1,7 @@
 import { execFileSync } from 'node:child_process';
 import * as fs from 'node:fs';
 import { join } from 'node:path';
-import type { Stream } from '../../sim/seed.js';
+import type { Stream } from '../../sim/world/seed.js';
 import { ROOT } from '../../support/paths.js';
 
 const SOURCE = join(ROOT, 'test/system/disk/faulty-disk.c');

@@ -3,7 +3,7 @@ import { chaos, type ChaosResult } from '../chaos/chaos.js';
 import { evidenceOf } from '../chaos/evidence.js';
 import { startLocalCluster } from '../chaos/local-cluster.js';
 import { lawsOf, type Law } from '../../sim/check/laws.js';
-import type { HistoryEntry } from '../../sim/history.js';
+import type { HistoryEntry } from '../../sim/clients/history.js';
 import { judge } from '../../sim/run.js';
 
 // A short `npm run chaos`: load and all kinds of faults on real nodes, and all laws that clients

@@ -1,7 +1,7 @@
 import { readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
-import { identityOf, writeResumePoint } from '../../../cli/import/resume-point.js';
+import { identityOf, writeResumePoint } from '../../../cli/commands/import/resume-point.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { contentsOf } from '../../features/backup/quiet-cluster.js';
 import { eventually } from '../../support/eventually.js';

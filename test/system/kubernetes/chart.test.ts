@@ -5,7 +5,7 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
 import { parse, parseAllDocuments } from 'yaml';
-import { loadConfig } from '../../../cli/serve/config.js';
+import { loadConfig } from '../../../cli/commands/serve/config.js';
 import { runNode, type RunningNode } from '../../../src/node/run-node.js';
 import { eventually } from '../../support/eventually.js';
 import { TestCa } from '../../support/identities.js';

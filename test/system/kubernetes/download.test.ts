@@ -6,9 +6,9 @@ import { cpSync, readdirSync, rmSync, symlinkSync, truncateSync } from 'node:fs'
 import { join } from 'node:path';
 import { beforeAll, expect, test } from 'vitest';
 import { parse } from 'yaml';
-import { backUp } from '../../../cli/backup/back-up.js';
-import { backupNames } from '../../../cli/backup/chain.js';
-import { diskFolder } from '../../../cli/backup/folder.js';
+import { backUp } from '../../../cli/commands/backup/backup-run.js';
+import { backupNames } from '../../../cli/commands/backup/chain.js';
+import { diskFolder } from '../../../cli/commands/backup/folder.js';
 import { kvctl } from '../../support/kvctl.js';
 import { tempFolder } from '../../support/temp-folder.js';
 

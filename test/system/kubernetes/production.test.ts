@@ -2,7 +2,7 @@ import { execFileSync } from 'node:child_process';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { EXIT } from '../../../cli/failure.js';
+import { EXIT } from '../../../cli/output/failure.js';
 import { ROOT } from '../../support/paths.js';
 import type { Client } from '../hosts/client.js';
 import { PORT } from '../hosts/cluster.js';

@@ -1,7 +1,7 @@
 import { cpSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterEach, beforeEach, expect, test } from 'vitest';
-import { CaFolder } from '../../../cli/cert/ca-folder.js';
+import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { connect } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';

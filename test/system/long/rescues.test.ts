@@ -9,7 +9,7 @@ import {
   removing,
   replacing,
 } from '../../features/membership/change-stage.js';
-import { createStream } from '../../sim/seed.js';
+import { createStream } from '../../sim/world/seed.js';
 
 type Loss = Pick<ChangeBegun, 'endangered' | 'withoutCopy'>;
 

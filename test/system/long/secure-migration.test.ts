@@ -1,6 +1,6 @@
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import { CaFolder } from '../../../cli/cert/ca-folder.js';
+import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
 import { parseSetting } from '../../../src/node/settings.js';
 import * as today from '../../../src/index.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { SUCCEEDED } from '../../../src/io/messages/link.js';
-import type { Defect } from '../../sim/defect.js';
+import type { Defect } from '../../sim/defects/defect.js';
 import { run } from '../../sim/run.js';
 
 async function problemsOf(seed: number, defect: Defect): Promise<string> {

@@ -2,9 +2,9 @@ import { expect, test } from 'vitest';
 import { failure } from '../../../src/coordinator/answers.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { formatVersion } from '../../../src/core/records/version.js';
-import type { Defect } from '../../sim/defect.js';
+import type { Defect } from '../../sim/defects/defect.js';
 import { run } from '../../sim/run.js';
-import { callLike, restamped, wrapLinker } from '../../sim/wrap.js';
+import { callLike, restamped, wrapLinker } from '../../sim/defects/wrap.js';
 
 const WISH = { nodes: 3, faultsMs: 10_000, workloads: ['counters', 'counters', 'linear'] } as const;
 

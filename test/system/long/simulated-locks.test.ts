@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
-import type { Defect } from '../../sim/defect.js';
+import type { Defect } from '../../sim/defects/defect.js';
 import { run } from '../../sim/run.js';
-import { retold } from '../../sim/wrap.js';
+import { retold } from '../../sim/defects/wrap.js';
 
 const WISH = { nodes: 3, faultsMs: 10_000, workloads: ['locks', 'locks', 'linear'] } as const;
 

@@ -1,11 +1,11 @@
 import { expect, test } from 'vitest';
-import { TraceRecorder } from '../../../cli/observe/trace-recorder.js';
+import { TraceRecorder } from '../../../cli/commands/diagnose/trace-recorder.js';
 import { ObservedBackend } from '../../../src/observe/observed-backend.js';
 import type { Observer } from '../../../src/observe/observer.js';
 import type { Span } from '../../../src/wire/messages/reports.js';
 import { idleObserver } from '../../features/observability/idle-observer.js';
-import type { Defect } from '../../sim/defect.js';
-import type { SimProcess } from '../../sim/process.js';
+import type { Defect } from '../../sim/defects/defect.js';
+import type { SimProcess } from '../../sim/world/process.js';
 import { run, type RunWish } from '../../sim/run.js';
 
 /** Traces every operation: the SDK traces only some below one and the same span. */

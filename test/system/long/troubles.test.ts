@@ -3,12 +3,12 @@ import { connect as dial } from 'node:net';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, onTestFinished, test } from 'vitest';
-import { diagnose } from '../../../cli/observe/doctor.js';
-import { lookAgain, running } from '../../../cli/observe/look.js';
-import { readSlow } from '../../../cli/observe/slow.js';
-import { reportNodes } from '../../../cli/output/node-reports.js';
-import { metricsText } from '../../../cli/serve/metrics.js';
-import type { Settings } from '../../../cli/settings.js';
+import { diagnose } from '../../../cli/commands/diagnose/doctor.js';
+import { lookAgain, running } from '../../../cli/admin/look.js';
+import { readSlow } from '../../../cli/commands/diagnose/slow.js';
+import { reportNodes } from '../../../cli/admin/node-reports.js';
+import { metricsText } from '../../../cli/commands/serve/metrics.js';
+import type { Settings } from '../../../cli/options/settings.js';
 import { connect } from '../../../src/index.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import {

@@ -1,6 +1,6 @@
 import { expect, onTestFinished, test } from 'vitest';
-import { acceptLoss } from '../../../cli/commands/accept-loss.js';
-import type { Settings } from '../../../cli/settings.js';
+import { acceptLoss } from '../../../cli/commands/repair/accept-loss.js';
+import type { Settings } from '../../../cli/options/settings.js';
 import { KvError } from '../../../src/core/errors.js';
 import { NO_REPAIRS, startFakeNode } from '../../support/fake-node.js';
 

@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { AcknowledgedPrefix } from '../../../cli/import/acknowledged-prefix.js';
+import { AcknowledgedPrefix } from '../../../cli/commands/import/acknowledged-prefix.js';
 
 test('the prefix ends before the first record that is not done, in whatever order records end', () => {
   fc.assert(

@@ -3,7 +3,7 @@ import {
   parseOperation as parseLine,
   problemLine,
   resultLine,
-} from '../../../cli/import/batch-line.js';
+} from '../../../cli/commands/keys/batch-line.js';
 import { KvError } from '../../../src/core/errors.js';
 
 const parseOperation = (json: string) => parseLine(JSON.parse(json));

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { withCommandApart } from '../../../cli/process/command-apart.js';
+import { withCommandApart } from '../../../cli/options/command-apart.js';
 import { createProgram } from '../../../cli/program.js';
 
 test.each([

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { complete, completionText } from '../../../cli/completion.js';
+import { complete, completionText } from '../../../cli/commands/meta/complete.js';
 import { createProgram } from '../../../cli/program.js';
 
 const program = createProgram();

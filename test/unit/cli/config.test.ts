@@ -1,7 +1,11 @@
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
-import { environmentName, loadConfig, type ConfigSources } from '../../../cli/serve/config.js';
+import {
+  environmentName,
+  loadConfig,
+  type ConfigSources,
+} from '../../../cli/commands/serve/config.js';
 import { KvError } from '../../../src/core/errors.js';
 import { defaultMemoryBytes, planMemory } from '../../../src/core/memory-plan.js';
 import { memoryLimitBytes } from '../../../src/io/resources.js';

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { deleteUnder } from '../../../cli/commands/del.js';
+import { deleteUnder } from '../../../cli/commands/keys/del.js';
 import { KvError } from '../../../src/core/errors.js';
 
 type Cluster = Parameters<typeof deleteUnder>[0];

@@ -4,7 +4,7 @@ import {
   formatDuration,
   formatMs,
   parseDurationMs,
-} from '../../../cli/output/durations.js';
+} from '../../../cli/output/format.js';
 
 describe('durations', () => {
   test.each([

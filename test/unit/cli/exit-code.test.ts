@@ -6,7 +6,7 @@ import {
   errorView,
   exitCodeOf,
   usageError,
-} from '../../../cli/failure.js';
+} from '../../../cli/output/failure.js';
 import { KvError, type ErrorCode } from '../../../src/core/errors.js';
 
 describe('exit codes', () => {

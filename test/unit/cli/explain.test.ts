@@ -1,6 +1,6 @@
 import { expect, test, vi } from 'vitest';
-import { gatherCopies } from '../../../cli/commands/explain.js';
-import type { Settings } from '../../../cli/settings.js';
+import { gatherCopies } from '../../../cli/commands/repair/explain.js';
+import type { Settings } from '../../../cli/options/settings.js';
 import { KvError } from '../../../src/core/errors.js';
 
 test('behind a frozen replica, the waits of explain add up to no more than its timeout', async () => {

@@ -1,8 +1,8 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { createExportWriter, type ExportPlan } from '../../../cli/import/export-writer.js';
-import { entryOf } from '../../../cli/import/import-entry.js';
-import type { RecordFormat } from '../../../cli/import/record-reader.js';
+import { createExportWriter, type ExportPlan } from '../../../cli/commands/import/export-writer.js';
+import { entryOf } from '../../../cli/commands/import/import-entry.js';
+import type { RecordFormat } from '../../../cli/input/record-reader.js';
 import type { Entry } from '../../../src/index.js';
 import { readInput } from './read-input.js';
 

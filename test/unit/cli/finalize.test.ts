@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { withAdvice } from '../../../cli/commands/finalize.js';
+import { withAdvice } from '../../../cli/commands/cluster/finalize.js';
 import { KvError } from '../../../src/core/errors.js';
 import { errorOf, statusOf } from '../../../src/wire/messages/status.js';
 

@@ -1,9 +1,9 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { entryText } from '../../../cli/import/export-writer.js';
-import { entryOf, planText } from '../../../cli/import/import-entry.js';
-import { parseKeyTemplate } from '../../../cli/import/key-template.js';
-import { expiryFieldArgument } from '../../../cli/import/record-expiry.js';
+import { entryText } from '../../../cli/commands/import/export-writer.js';
+import { entryOf, planText } from '../../../cli/commands/import/import-entry.js';
+import { parseKeyTemplate } from '../../../cli/commands/import/key-template.js';
+import { expiryFieldArgument } from '../../../cli/commands/import/record-expiry.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 
 function read(json: string) {

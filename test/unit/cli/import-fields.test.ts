@@ -1,14 +1,14 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
-import { entryOf, type ImportPlan } from '../../../cli/import/import-entry.js';
-import { rejectionLines } from '../../../cli/import/import-progress.js';
-import { checkExpiryFields } from '../../../cli/import/import-run.js';
-import type { SourceOptions } from '../../../cli/import/import-source.js';
-import { parseKeyTemplate } from '../../../cli/import/key-template.js';
-import { expiryFieldArgument, expiryIn } from '../../../cli/import/record-expiry.js';
-import { UnusedFields } from '../../../cli/import/unused-fields.js';
-import { openInput } from '../../../cli/input.js';
+import { entryOf, type ImportPlan } from '../../../cli/commands/import/import-entry.js';
+import { rejectionLines } from '../../../cli/commands/import/import-progress.js';
+import { checkExpiryFields } from '../../../cli/commands/import/import-run.js';
+import type { SourceOptions } from '../../../cli/input/record-source.js';
+import { parseKeyTemplate } from '../../../cli/commands/import/key-template.js';
+import { expiryFieldArgument, expiryIn } from '../../../cli/commands/import/record-expiry.js';
+import { UnusedFields } from '../../../cli/commands/import/unused-fields.js';
+import { openInput } from '../../../cli/input/input.js';
 import { tempFolder } from '../../support/temp-folder.js';
 import { readInput } from './read-input.js';
 

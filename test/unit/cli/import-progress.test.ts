@@ -1,7 +1,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';
-import { DuplicateKeys, ImportProgress } from '../../../cli/import/import-progress.js';
+import { DuplicateKeys, ImportProgress } from '../../../cli/commands/import/import-progress.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 function begin(dedupTable: ImportProgress, ...indexes: number[]): void {

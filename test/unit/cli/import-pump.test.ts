@@ -1,5 +1,5 @@
 import { describe, expect, test, vi } from 'vitest';
-import { ImportPump, type PumpOptions } from '../../../cli/import/import-pump.js';
+import { ImportPump, type PumpOptions } from '../../../cli/commands/import/import-pump.js';
 import { KvError } from '../../../src/core/errors.js';
 import type { Written } from '../../../src/index.js';
 

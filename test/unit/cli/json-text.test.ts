@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { compactJson, fieldText, memberTexts, numberText } from '../../../cli/import/json-text.js';
+import { compactJson, fieldText, memberTexts, numberText } from '../../../cli/input/json-text.js';
 
 test('the members of an object keep their original text', () => {
   fc.assert(

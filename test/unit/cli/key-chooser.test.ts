@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
-import { Dice, scatter32 } from '../../../cli/bench/dice.js';
-import { createKeyChooser, Zipf } from '../../../cli/bench/key-chooser.js';
+import { Dice, scatter32 } from '../../../cli/commands/bench/dice.js';
+import { createKeyChooser, Zipf } from '../../../cli/commands/bench/key-chooser.js';
 
 const DRAWS = 50_000;
 

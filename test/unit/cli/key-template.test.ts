@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { parseKeyTemplate, renderKey } from '../../../cli/import/key-template.js';
+import { parseKeyTemplate, renderKey } from '../../../cli/commands/import/key-template.js';
 
 function keyOf(template: string, record: unknown): string {
   const rendered = renderKey(parseKeyTemplate(template), record, JSON.stringify(record));

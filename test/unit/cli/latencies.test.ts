@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { Latencies } from '../../../cli/bench/latencies.js';
+import { Latencies } from '../../../cli/admin/latencies.js';
 
 test('latencies have three significant digits, and are 0 if nothing was measured', () => {
   const [even, odd] = [new Latencies(), new Latencies()];

@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { listChildren, measureChildren } from '../../../cli/listing/children.js';
+import { listChildren, measureChildren } from '../../../cli/commands/keys/children.js';
 import { latin1Of } from '../../../src/core/bytes.js';
 import { bytesCodec, type ScanOptions } from '../../../src/index.js';
 import { all, sharedStore, upTo } from '../../support/shared-store.js';

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
-import { runClosedLoop, runOpenLoop } from '../../../cli/bench/load.js';
-import { createMix, WORKLOADS } from '../../../cli/bench/workloads.js';
-import { Dice } from '../../../cli/bench/dice.js';
+import { runClosedLoop, runOpenLoop } from '../../../cli/commands/bench/load.js';
+import { createMix, WORKLOADS } from '../../../cli/commands/bench/workloads.js';
+import { Dice } from '../../../cli/commands/bench/dice.js';
 
 const FOR_EVER = Number.POSITIVE_INFINITY;
 

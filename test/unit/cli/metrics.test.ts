@@ -1,5 +1,9 @@
 import { afterEach, describe, expect, test } from 'vitest';
-import { metricsText, serveMetrics, type MetricsServer } from '../../../cli/serve/metrics.js';
+import {
+  metricsText,
+  serveMetrics,
+  type MetricsServer,
+} from '../../../cli/commands/serve/metrics.js';
 import type { Conditions, NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { STATUS } from '../../support/fake-node.js';
 

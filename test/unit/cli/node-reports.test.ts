@@ -6,8 +6,8 @@ import {
   bestConnected,
   reportNodes,
   withNode,
-} from '../../../cli/output/node-reports.js';
-import type { Settings } from '../../../cli/settings.js';
+} from '../../../cli/admin/node-reports.js';
+import type { Settings } from '../../../cli/options/settings.js';
 import { startFakeNode, type FakeNode } from '../../support/fake-node.js';
 
 /** Longer than a test may take, so a test that waits for this timeout fails. */

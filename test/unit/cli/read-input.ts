@@ -1,8 +1,12 @@
 import { Readable } from 'node:stream';
-import { entryOf, neededFields, type ImportPlan } from '../../../cli/import/import-entry.js';
-import { openRecords, type SourceOptions } from '../../../cli/import/import-source.js';
-import { parseKeyTemplate } from '../../../cli/import/key-template.js';
-import type { InputRecord } from '../../../cli/import/record-assembler.js';
+import {
+  entryOf,
+  neededFields,
+  type ImportPlan,
+} from '../../../cli/commands/import/import-entry.js';
+import { openRecords, type SourceOptions } from '../../../cli/input/record-source.js';
+import { parseKeyTemplate } from '../../../cli/commands/import/key-template.js';
+import type { InputRecord } from '../../../cli/input/record-assembler.js';
 
 export interface ReadOptions extends Partial<Omit<SourceOptions, 'fields'>> {
   /** Name of the file. */

@@ -1,10 +1,10 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { ArraySplitter } from '../../../cli/import/array-splitter.js';
-import { JsonLines } from '../../../cli/import/json-lines.js';
-import { LineCutter } from '../../../cli/import/line-cutter.js';
-import { RecordAssembler } from '../../../cli/import/record-assembler.js';
-import { detectFormat } from '../../../cli/import/record-reader.js';
+import { ArraySplitter } from '../../../cli/input/array-splitter.js';
+import { JsonLines } from '../../../cli/input/json-lines.js';
+import { LineCutter } from '../../../cli/input/line-cutter.js';
+import { RecordAssembler } from '../../../cli/input/record-assembler.js';
+import { detectFormat } from '../../../cli/input/record-reader.js';
 import { readInput, told } from './read-input.js';
 
 /** JSON with white space between its tokens. */

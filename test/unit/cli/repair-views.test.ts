@@ -1,15 +1,15 @@
 import { describe, expect, test } from 'vitest';
-import { memberColumns, memberRows } from '../../../cli/commands/members.js';
-import { failureOf, summaryOf, type RepairRow } from '../../../cli/commands/repair.js';
+import { memberColumns, memberRows } from '../../../cli/commands/cluster/members.js';
+import { failureOf, summaryOf, type RepairRow } from '../../../cli/commands/repair/repair.js';
 import {
   summaryLines,
   verdictOn,
   verificationView,
   type Verification,
-} from '../../../cli/commands/verify.js';
-import type { NodeReport } from '../../../cli/output/node-reports.js';
+} from '../../../cli/commands/repair/verify.js';
+import type { NodeReport } from '../../../cli/admin/node-reports.js';
 import { renderTable } from '../../../cli/output/output.js';
-import { repairNotes, REPAIR_COLUMNS, roundText } from '../../../cli/output/repair-view.js';
+import { repairNotes, REPAIR_COLUMNS, roundText } from '../../../cli/admin/repair-view.js';
 import { COPY_COLUMNS, copyRows } from '../../../cli/output/replica-copies.js';
 import type {
   BeliefReport,

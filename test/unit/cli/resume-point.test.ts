@@ -1,7 +1,7 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';
-import { readResumePoint, writeResumePoint } from '../../../cli/import/resume-point.js';
+import { readResumePoint, writeResumePoint } from '../../../cli/commands/import/resume-point.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 const input = { path: 'cities.json', bytes: 1_000, modifiedMs: 5 };

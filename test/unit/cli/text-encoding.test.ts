@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { decodeFile, encodingName } from '../../../cli/import/text-encoding.js';
+import { decodeFile, encodingName } from '../../../cli/input/text-encoding.js';
 import { readInput, stored, told } from './read-input.js';
 
 const key = 'u/{id}';

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { upgradeLines } from '../../../cli/output/upgrade-view.js';
+import { upgradeLines } from '../../../cli/admin/upgrade-view.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { STATUS as OLD } from '../../support/fake-node.js';
 

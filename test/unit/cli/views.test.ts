@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest';
-import { notServingFailure, sharesOf } from '../../../cli/commands/cluster.js';
+import { notServingFailure, sharesOf } from '../../../cli/commands/cluster/cluster.js';
 import { warnOfFewReplicas } from '../../../src/node/settings.js';
-import { verdictOnCopies } from '../../../cli/commands/explain.js';
+import { verdictOnCopies } from '../../../cli/commands/repair/explain.js';
 import { RateMeter } from '../../../cli/output/progress.js';
-import { parseEndpoints } from '../../../cli/settings.js';
+import { parseEndpoints } from '../../../cli/options/settings.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import type { ExplainedReplica, NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { STATUS } from '../../support/fake-node.js';

@@ -3,7 +3,7 @@ import { KeyOrder, type OrderedWrite } from '../../../src/client/ordering/key-or
 import { hash32 } from '../../../src/core/records/hash.js';
 import { compareVersions } from '../../../src/core/records/version.js';
 import type { Consistency, Kv, KvError } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { FakeCluster, type Behaviour } from './fake-cluster.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;

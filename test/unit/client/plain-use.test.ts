@@ -5,7 +5,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vite
 import { bytesCodec, ERROR_CODES, json, type Kv, type ScanOptions } from '../../../src/index.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
 import { all } from '../../support/shared-store.js';
-import { onStage } from '../../sim/stage.js';
+import { onStage } from '../../sim/world/stage.js';
 
 let store: TestStore;
 let spaces = 0;

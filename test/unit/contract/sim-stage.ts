@@ -1,9 +1,9 @@
-import { Kernel } from '../../sim/kernel.js';
-import { createSimLinker, serveNodeCall } from '../../sim/link-port.js';
-import { Network } from '../../sim/network.js';
-import { createSimPeer, greetingOf, isOfPeer, servePeerCall } from '../../sim/peer-port.js';
-import { MachineClock, SimProcess } from '../../sim/process.js';
-import { createStream } from '../../sim/seed.js';
+import { Kernel } from '../../sim/world/kernel.js';
+import { createSimLinker, serveNodeCall } from '../../sim/world/link-port.js';
+import { Network } from '../../sim/world/network.js';
+import { createSimPeer, greetingOf, isOfPeer, servePeerCall } from '../../sim/world/peer-port.js';
+import { MachineClock, SimProcess } from '../../sim/world/process.js';
+import { createStream } from '../../sim/world/seed.js';
 import { FakeCoordinator, FakeReplica } from '../../support/fake-node.js';
 import { WELCOME, type OnStage, type Stage } from './stage.js';
 

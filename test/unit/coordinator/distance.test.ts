@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { LockQueues } from '../../../src/coordinator/watch/lock-queues.js';
 import type { Kv } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 import { ROOT } from '../../support/paths.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 

@@ -13,7 +13,7 @@ import type {
 import { Conversation } from '../../support/conversation.js';
 import type { Stage } from '../../support/golden.js';
 import { readOne } from '../replica/fixtures.js';
-import { wrapPeer } from '../../sim/wrap.js';
+import { wrapPeer } from '../../sim/defects/wrap.js';
 import { getOf, NO_BYTES } from './fixture.js';
 import { Cluster, KEY, linear, NODES, valueOf } from './rounds-cluster.js';
 

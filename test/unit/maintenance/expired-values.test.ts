@@ -5,7 +5,7 @@ import { isAtOrBelow } from '../../../src/core/records/horizon.js';
 import { decodeRecord } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 
 const TEMPO = { horizonEveryMs: 500, horizonLagMs: 2_000 };
 const KEY = 'session/1';

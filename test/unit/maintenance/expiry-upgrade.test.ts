@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { KNOWS } from '../../../src/io/messages/link.js';
-import { onStage, type Stage } from '../../sim/stage.js';
+import { onStage, type Stage } from '../../sim/world/stage.js';
 
 const OF_RELEASE_0_5 = KNOWS.filter((name) => !['watch-groups', 'nine-replicas'].includes(name));
 const TEMPO = { horizonEveryMs: 500, horizonLagMs: 1_000 };

@@ -4,7 +4,7 @@ import { KNOWS } from '../../../src/io/messages/link.js';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import { refused } from '../../../src/replica/failure.js';
 import { FORMAT_KEY, unseal } from '../../../src/replica/store/meta.js';
-import { ScriptedCluster } from '../../sim/scripted-cluster.js';
+import { ScriptedCluster } from '../../sim/world/scripted-cluster.js';
 
 const EARLIER: readonly string[] = [];
 const SETTLED_MS = 10_000;

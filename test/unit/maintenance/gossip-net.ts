@@ -9,9 +9,9 @@ import type {
 } from '../../../src/io/messages/peer.js';
 import { Gossip } from '../../../src/maintenance/gossip/gossip.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
-import { Kernel } from '../../sim/kernel.js';
-import { MachineClock, SimProcess } from '../../sim/process.js';
-import { createStream, type Stream } from '../../sim/seed.js';
+import { Kernel } from '../../sim/world/kernel.js';
+import { MachineClock, SimProcess } from '../../sim/world/process.js';
+import { createStream, type Stream } from '../../sim/world/seed.js';
 
 export interface NetShape {
   readonly nodes: number;

@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest';
 import { CLUSTER_KEY } from '../../../src/replica/store/meta.js';
-import type { SimDisk } from '../../sim/disk.js';
-import { ScriptedCluster } from '../../sim/scripted-cluster.js';
-import { textOf } from '../../sim/sorted-entries.js';
+import type { SimDisk } from '../../sim/world/disk.js';
+import { ScriptedCluster } from '../../sim/world/scripted-cluster.js';
+import { textOf } from '../../sim/world/sorted-entries.js';
 
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;

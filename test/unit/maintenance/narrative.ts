@@ -5,8 +5,8 @@ import type { RpcKind, RpcReply, RpcRequest } from '../../../src/io/messages/pee
 import { isReplicaFailure, type ApplyAnswer, type Peer } from '../../../src/io/messages/peer.js';
 import { Conversation } from '../../support/conversation.js';
 import type { Stage } from '../../support/golden.js';
-import { termsOf, wrapPeer } from '../../sim/wrap.js';
-import { ScriptedCluster } from '../../sim/scripted-cluster.js';
+import { termsOf, wrapPeer } from '../../sim/defects/wrap.js';
+import { ScriptedCluster } from '../../sim/world/scripted-cluster.js';
 
 const SECOND = 1_000;
 const TOMBSTONE = 'a tombstone';

@@ -25,7 +25,7 @@ import {
   START_WALL_MS,
   type TestReplica,
 } from '../replica/fixtures.js';
-import { wrapPeer } from '../../sim/wrap.js';
+import { wrapPeer } from '../../sim/defects/wrap.js';
 import { ALL_PARTITIONS, put, ThreeReplicas } from './three-replicas.js';
 
 const KEY = 'k';

@@ -8,7 +8,7 @@ import { PageFiller } from '../../../src/replica/reads/page-filler.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { seal, SERVING_STATE_KEY } from '../../../src/replica/store/meta.js';
 import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
-import { wrapStore } from '../../sim/wrap.js';
+import { wrapStore } from '../../sim/defects/wrap.js';
 import {
   applyOne,
   bytes,

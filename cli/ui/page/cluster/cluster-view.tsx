@@ -1,4 +1,4 @@
-import { formatBytes, formatItems } from '../../../output/durations.js';
+import { formatBytes, formatItems } from '../../../output/format.js';
 import type { ClusterOverview, NodeRow, ToleranceRow } from '../../api.js';
 import type { ViewProps } from '../address.js';
 import { count, ms, NONE, offset } from '../format.js';

@@ -1,5 +1,5 @@
 import { useState } from 'preact/hooks';
-import { formatNames } from '../../../output/durations.js';
+import { formatNames } from '../../../output/format.js';
 import type { ClusterOverview, Partition } from '../../api.js';
 import { Card } from '../parts.js';
 import { countOf } from './health.js';

@@ -1,6 +1,6 @@
 // Values as people read and type them.
 
-import { parseJson } from '../../../import/json-text.js';
+import { parseJson } from '../../../input/json-text.js';
 
 const HEX_LINE_BYTES = 16;
 /** Deeper levels are not indented further. The text would grow with the square of the depth. */

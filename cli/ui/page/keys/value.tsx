@@ -1,5 +1,5 @@
 import { useMemo, useState } from 'preact/hooks';
-import { formatBytes, formatDuration } from '../../../output/durations.js';
+import { formatBytes, formatDuration } from '../../../output/format.js';
 import type { HeldCopy } from '../../api.js';
 import { time } from '../format.js';
 import { Card, Segments } from '../parts.js';

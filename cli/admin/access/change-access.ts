@@ -1,0 +1,210 @@
+import { setTimeout as sleep } from 'node:timers/promises';
+import {
+  ACCESS_KEY,
+  decodeAccess,
+  decodeAccessIfValid,
+  describeChanges,
+  EMPTY_ACCESS,
+  encodeAccess,
+  listRemovedRules,
+  type AccessRecord,
+  type RemovedRules,
+} from '../../../src/core/access/access-record.js';
+import { KvError } from '../../../src/core/errors.js';
+import { formatVersion } from '../../../src/core/records/version.js';
+import type { Kv } from '../../../src/index.js';
+import { certifiedMember } from '../certified.js';
+import { certificatesInUse } from '../identity-notes.js';
+import { withKv } from '../../options/connection.js';
+import { CommandFailure, EXIT, refusal } from '../../output/failure.js';
+import { reportNodes, withNode, type NodeReport } from '../node-reports.js';
+import { note, printFields } from '../../output/output.js';
+import type { Settings } from '../../options/settings.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
+
+const IN_FORCE_WITHIN_MS = 10_000;
+const LOOK_MS = 100;
+
+interface ClusterState {
+  readonly nodes: readonly NodeReport[];
+  /** The time of a node, because the clock of this machine may be wrong. */
+  readonly wallMs: number;
+}
+
+export interface AccessChange {
+  /**
+   * Makes the new record from the stored one. It is called again if another admin was faster.
+   */
+  readonly edit: (stored: Uint8Array | undefined, cluster: ClusterState) => AccessRecord;
+  /** The name that the change revokes. It may be a member, or the identity of this command. */
+  readonly revokes?: string;
+  /** Only print what would change. */
+  readonly isDryRun?: boolean | undefined;
+}
+
+interface Difference {
+  readonly changes: readonly string[];
+  readonly removed: readonly RemovedRules[];
+}
+
+export function storedAccess(stored: Uint8Array | undefined): AccessRecord {
+  try {
+    return stored === undefined ? EMPTY_ACCESS : decodeAccess(stored);
+  } catch (error) {
+    throw refusal(
+      'INVALID_ACCESS_RECORD',
+      `the stored access record is not valid (${(error as KvError).message})`,
+      'Nodes ignore it, and keep their last rules. Correct it with kvctl role load FILE, which replaces all roles and revocations with those in the file.',
+    );
+  }
+}
+
+/** Returns the status of each node and the cluster's time. Throws if a node would ignore roles. */
+export async function reportNodesWithRoles(settings: Settings): Promise<ClusterState> {
+  const { cluster, nodes } = await reportNodes(settings);
+  // Nodes check this too, but one of an earlier release would store the record like any value.
+  const older = nodes.filter(
+    ({ report }) => report && report.upgrade?.knows.includes('access') !== true,
+  );
+  if (older.length > 0) {
+    const message = `the release on ${idsOf(older).join(', ')} would ignore roles and revocations`;
+    throw new KvError('NOT_SUPPORTED', message, {
+      advice: 'Nothing was changed. Upgrade all nodes first.',
+    });
+  }
+  const { wallMs } = nodes.find(({ report }) => report?.state === 'serving')?.report ?? cluster;
+  return { nodes, wallMs };
+}
+
+/** Stores the change, waits until every node follows it, and prints what happened. */
+export async function changeAccess(settings: Settings, change: AccessChange): Promise<void> {
+  const cluster = await reportNodesWithRoles(settings);
+  if (change.isDryRun) return previewAccess(settings, change, cluster);
+  const { nodes } = cluster;
+  const { version, changes, removed } = await withKv(settings, (kv) =>
+    storeAccess(kv, change, cluster),
+  );
+  const isForPeople = (settings.output ?? 'table') === 'table';
+  if (isForPeople) note('Stored. Waiting for all nodes to apply it ...');
+  // The others cut a revoked member off, so it may never learn of the change.
+  const asked = nodes.filter(({ id }) => id !== change.revokes);
+  const reasons = await Promise.all(
+    asked.map((node) => untilInForce(node, version, settings, change)),
+  );
+  const inForce = idsOf(asked.filter((_, at) => reasons[at] === undefined));
+  const pending = asked.flatMap(({ id }, at) => (reasons[at] ? { id, reason: reasons[at] } : []));
+  await printFields(
+    settings.output,
+    [
+      ...changeFields(changes),
+      ['version', version],
+      ['in force on', inForce.join(', ') || 'no node'],
+    ],
+    { changes, removed, dryRun: false, version, inForce, pending },
+  );
+  if (isForPeople) warnOfNoEffect(nodes, change, settings);
+  if (pending.length === 0) return;
+  const each = pending.map(({ id, reason }) => `\n  ${id}: ${reason}`).join('');
+  throw new CommandFailure(
+    EXIT.unavailable,
+    'NOT_IN_FORCE',
+    `the change is stored, but not known to be in force on every node${each}`,
+    'There is no need to repeat it. A node follows as soon as it reaches a quorum.',
+  );
+}
+
+async function previewAccess(
+  settings: Settings,
+  { edit }: AccessChange,
+  cluster: ClusterState,
+): Promise<void> {
+  const stored = await withKv(settings, (kv) => kv.get(ACCESS_KEY, { consistency: 'QUORUM' }));
+  // Decoding checks the names and limits, as a node would.
+  const difference = compare(stored, decodeAccess(encodeAccess(edit(stored, cluster))));
+  await printFields(settings.output, changeFields(difference.changes), {
+    ...difference,
+    dryRun: true,
+  });
+  note('Dry run: nothing was changed.');
+}
+
+function compare(stored: Uint8Array | undefined, after: AccessRecord): Difference {
+  const before = (stored && decodeAccessIfValid(stored)) ?? EMPTY_ACCESS;
+  return { changes: describeChanges(before, after), removed: listRemovedRules(before, after) };
+}
+
+function changeFields(changes: readonly string[]): (readonly [string, string])[] {
+  return (changes.length > 0 ? changes : ['none']).map((text) => ['change', text]);
+}
+
+/** A change can be in force and still keep nobody out. */
+function warnOfNoEffect(
+  nodes: readonly NodeReport[],
+  { revokes }: AccessChange,
+  { identity }: Settings,
+): void {
+  const open = idsOf(nodes.filter(({ report }) => report?.identity?.insecure === true));
+  if (open.length > 0) {
+    note(`warning: anybody can still read and write without an identity on ${open.join(', ')}`);
+  }
+  // There is no list of users, so a misspelt name cannot be refused.
+  const known = [...idsOf(nodes), ...certificatesInUse(nodes).map(({ name }) => name)];
+  if (revokes !== undefined && !known.includes(revokes) && !certifiedMember(identity, revokes)) {
+    note(
+      `warning: no node reports a connection of "${revokes}". Check the name: kvctl cert show FILE`,
+    );
+  }
+}
+
+/** Edits the access record by compare-and-set. */
+export async function storeAccess(
+  kv: Kv<Uint8Array>,
+  { edit }: AccessChange,
+  cluster: ClusterState,
+): Promise<Difference & { version: string }> {
+  let stored = await kv.get(ACCESS_KEY, { consistency: 'LINEARIZABLE' });
+  for (;;) {
+    const after = edit(stored, cluster);
+    const expect = stored === undefined ? 'absent' : { value: stored };
+    const result = await kv.cas(ACCESS_KEY, { expect }, encodeAccess(after));
+    if (result.swapped)
+      return { version: formatVersion(result.version), ...compare(stored, after) };
+    stored = result.found?.value;
+  }
+}
+
+/** Resolves with undefined once the node follows this version or a later one, or with why not. */
+export function untilInForce(
+  member: NodeReport,
+  version: string,
+  settings: Settings,
+  change: AccessChange,
+): Promise<string | undefined> {
+  const { revokes } = change;
+  const { id, address, endpoint, report, isOutOfReach, reason: why } = member;
+  if (isOutOfReach) return Promise.resolve(why);
+  const deadlineMs = performance.now() + IN_FORCE_WITHIN_MS;
+  const isOwn = revokes !== undefined && revokes === settings.identity?.identity.holder.name;
+  return withNode(endpoint, settings, async (node) => {
+    for (;;) {
+      let reason = 'it has not read the change, or cannot write it to its disk';
+      try {
+        const { nodeId, access } = await node.status();
+        if (nodeId !== id) return `${endpoint} is ${nodeId}`;
+        if (access === undefined) return 'it runs without an identity';
+        if (access.version >= version) return undefined;
+      } catch (error) {
+        if (!(error instanceof KvError)) throw error;
+        // An admin that revokes its own name sees the effect: a node that has answered it refuses it.
+        if (isOwn && report !== undefined && error.code === 'UNAUTHENTICATED') {
+          if (!endpoint.includes('/')) return undefined;
+          // The node that forwards has refused, which says nothing about the member.
+          return untilInForce({ ...member, endpoint: address }, version, settings, change);
+        }
+        reason = error.message;
+      }
+      if (performance.now() > deadlineMs) return reason;
+      await sleep(LOOK_MS);
+    }
+  });
+}

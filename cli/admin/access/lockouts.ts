@@ -1,0 +1,67 @@
+import type { AccessRecord } from '../../../src/core/access/access-record.js';
+import type { NodeReport } from '../node-reports.js';
+import { note } from '../../output/output.js';
+import type { Settings } from '../../options/settings.js';
+
+type Revoked = AccessRecord['revoked'];
+
+/** The issue time of a certificate that cannot be seen. Any revocation may cover it. */
+const UNKNOWN = 0;
+
+/**
+ * Returns when the certificates of all members and of this command were issued, by name. That is
+ * unknown for a member that is down, is joining, has no identity yet, or is older than 0.6.0.
+ */
+export function listEssentialCertificates(
+  nodes: readonly NodeReport[],
+  { identity }: Pick<Settings, 'identity'>,
+): Map<string, number> {
+  const issuedAtMs = new Map<string, number>();
+  for (const { nodeId } of nodes.flatMap(({ report }) => report?.peers ?? []))
+    issuedAtMs.set(nodeId, UNKNOWN);
+  for (const { id, report } of nodes)
+    issuedAtMs.set(id, report?.identity?.tls ? report.identity.issuedAtMs : UNKNOWN);
+  if (identity !== undefined) {
+    const { name, notBeforeMs } = identity.identity.holder;
+    issuedAtMs.set(name, Math.min(notBeforeMs, issuedAtMs.get(name) ?? Infinity));
+  }
+  return issuedAtMs;
+}
+
+/**
+ * Adds saved revocations to the current ones, and lifts none. It skips those that would reject a
+ * certificate in `issuedAtMs`, because a file may come from a cluster that uses the same names.
+ */
+export function addRevocations(
+  current: Revoked,
+  saved: Revoked,
+  issuedAtMs: ReadonlyMap<string, number>,
+): { revoked: Revoked; added: string[]; skipped: string[] } {
+  const revoked = new Map(current);
+  const added: string[] = [];
+  const skipped: string[] = [];
+  for (const [name, atMs] of saved) {
+    if (atMs <= (revoked.get(name) ?? -Infinity)) continue;
+    if (atMs <= (issuedAtMs.get(name) ?? Infinity)) {
+      revoked.set(name, atMs);
+      added.push(name);
+    } else skipped.push(name);
+  }
+  return { revoked, added, skipped };
+}
+
+export function warnOfSkippedRevocations(names: readonly string[]): void {
+  for (const name of names) {
+    note(
+      `warning: the revocation of ${name} is not applied, because it could lock out a member or this command. If ${name} is down and has a newer certificate, start it and repeat this command. Otherwise, to make its old certificate invalid, run \`kvctl revoke ${name}\` and then give ${name} a new one.`,
+    );
+  }
+}
+
+export function warnOfLockouts(names: readonly string[]): void {
+  for (const name of names) {
+    note(
+      `warning: the file revokes ${name}, which is a member or the identity of this command. It is locked out until it has a newer certificate.`,
+    );
+  }
+}

@@ -1,0 +1,178 @@
+import { memoryForIndex, planMemory } from '../../../src/core/memory-plan.js';
+import { meanMs, sum } from '../../../src/observe/histogram.js';
+import type { LoadStatus } from '../../../src/wire/messages/reports.js';
+import { bytesToDisplay } from '../../output/byte-text.js';
+import { formatBytes, formatCount, formatDuration, formatItems } from '../../output/format.js';
+import { lately, running, type Look, type Running } from '../look.js';
+import { diskHangs, type Finding } from '../verdict.js';
+
+/** A disk is slow if it takes this many times as long as the cluster's best one usually does. */
+const SLOW_SYNC_TIMES = 4;
+/** Shorter syncs are not worth a finding, however quick the others are. */
+const HARMLESS_SYNC_MS = 50;
+const LONG_COMMIT_MS = 1_000;
+/** Replicas settle an intent within seconds, unless they cannot reach its decision. */
+const OLD_INTENT_MS = 10_000;
+const BLOCKED_MS = 500;
+/** With fewer reads of the disk between two looks, more memory would change little. */
+const BUSY_READS = 100;
+/** The first key of an ordinary Zipf distribution stays below this share of all requests. */
+const HOT_SHARE = 0.15;
+/** With fewer samples, the key has too few requests to matter. */
+const HOT_SAMPLES = 50;
+
+type OfNode = Omit<Finding, 'node'>;
+
+export function* loadFindings(look: Look): Iterable<Finding> {
+  const usualSyncsMs = running(look).map(({ report: { load } }) => load && meanMs(load.disk.sync));
+  const bestSyncMs = Math.min(...usualSyncsMs.map((ms) => ms || Infinity));
+  const slowSyncMs = Math.max(SLOW_SYNC_TIMES * bestSyncMs, HARMLESS_SYNC_MS);
+  for (const node of running(look)) {
+    const { load } = node.report;
+    const found = [...shedding(node), ...oldIntents(node)];
+    if (load)
+      found.push(
+        ...delays(node, load, slowSyncMs),
+        ...shortages(node, load),
+        ...memorySetting(node, load),
+      );
+    yield* found.map(({ trouble, ...rest }) => ({ trouble, node: node.id, ...rest }));
+  }
+  yield* hotKeys(look);
+}
+
+function* shedding({ id, report, before, slow }: Running): Iterable<OfNode> {
+  const shed = report.shed - (before ?? report).shed;
+  if (shed === 0) return;
+  const busiest = slow?.clients[0];
+  const who = busiest?.inFlight ? ` ${busiest.address} has the most requests in flight.` : '';
+  yield {
+    trouble: 'overloaded',
+    fails: true,
+    sentence: `${id} has just refused ${formatItems(shed, 'request')}.${who}`,
+    advice: 'Lower the concurrency of the clients.',
+  };
+}
+
+function* oldIntents({ id, report: { transactions } }: Running): Iterable<OfNode> {
+  if (transactions === undefined || transactions.oldestIntentMs <= OLD_INTENT_MS) return;
+  const { intents, oldestIntentMs, obstacle } = transactions;
+  const why = obstacle === '' ? '' : ` A decision cannot be reached: ${obstacle}.`;
+  yield {
+    trouble: 'transaction-stuck',
+    fails: true,
+    sentence: `On ${id}, transactions have held ${formatItems(intents, 'key')} for up to ${formatDuration(oldestIntentMs)}.${why}`,
+    advice: 'Bring the missing nodes back. Until then, these keys take no writes.',
+  };
+}
+
+function* delays(node: Running, { disk, loop }: LoadStatus, slowSyncMs: number): Iterable<OfNode> {
+  const { id } = node;
+  const isLong = disk.committingMs > LONG_COMMIT_MS + loop.worstMs;
+  const syncMs = isLong ? disk.committingMs : meanMs(lately(node, (load) => [load.disk.sync]));
+  // A busy node notices late that a sync has ended, so it seems to take this much longer.
+  const lagMs = 2 * meanMs(lately(node, (load) => [load.loop.delay]));
+  if (diskHangs(node.report)) {
+    yield {
+      trouble: 'disk-hangs',
+      fails: true,
+      sentence: `The disk of ${id} has not answered for ${formatDuration(syncMs)}. It takes no writes.`,
+      advice: 'Check the volume, and the log of the kernel.',
+    };
+  } else if (syncMs > slowSyncMs + lagMs) {
+    yield {
+      trouble: 'disk-slow',
+      sentence: `A sync takes ${id} ${formatDuration(syncMs)}.`,
+      advice: 'Check the volume and what else uses it.',
+    };
+  }
+  if (loop.worstMs > BLOCKED_MS) {
+    yield {
+      trouble: 'loop-blocked',
+      sentence: `${id} answered nothing for ${formatDuration(loop.worstMs)} in the last minute.`,
+      advice: `Look for CPU limits or a paused machine, and for large requests: kvctl slow --node ${id}`,
+    };
+  }
+}
+
+function* shortages({ id, report }: Running, { resources: has }: LoadStatus): Iterable<OfNode> {
+  const wantedBytes = Math.max(0.1 * has.diskSizeBytes, 2 * has.diskReservedBytes);
+  if (has.diskFreeBytes < wantedBytes && report.state !== 'read-only') {
+    yield {
+      trouble: 'disk-full',
+      sentence: `The disk of ${id} has only ${formatBytes(has.diskFreeBytes)} of ${formatBytes(has.diskSizeBytes)} free.${has.diskReservedBytes > 0 ? ` It takes no new data once only ${formatBytes(has.diskReservedBytes)} are.` : ''}`,
+      advice: 'Delete keys, free space, or enlarge the volume.',
+    };
+  }
+  if (has.maxFiles > 0 && has.openFiles > 0.8 * has.maxFiles) {
+    const fails = has.openFiles >= has.maxFiles;
+    yield {
+      trouble: fails ? 'no-connections' : 'files-low',
+      ...(fails && { fails }),
+      sentence: `${id}${fails ? ' takes no new connections: it' : ''} has ${has.openFiles} of ${has.maxFiles} files and connections open.`,
+      advice: 'Raise LimitNOFILE.',
+    };
+  }
+  for (const [what, used, limit, advice] of [
+    ['memory', report.memoryBytes, has.memoryLimitBytes, 'Give it more memory.'],
+    ['heap', has.heapBytes, has.heapLimitBytes, 'Raise --max-old-space-size in NODE_OPTIONS.'],
+  ] as const) {
+    if (used <= 0.85 * limit) continue;
+    const sentence = `${id} uses ${formatBytes(used)} of its ${formatBytes(limit)} of ${what}.`;
+    yield { trouble: 'memory-low', sentence, advice };
+  }
+}
+
+function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable<OfNode> {
+  const { id, report, before = report } = node;
+  const setting = formatBytes(has.memorySettingBytes);
+  if (has.memorySettingBytes > has.memoryLimitBytes) {
+    yield {
+      trouble: 'memory-low',
+      sentence: `${id} may take ${setting} of memory, but its container or machine has ${formatBytes(has.memoryLimitBytes)}.`,
+      advice: 'Lower --memory, or give it more.',
+    };
+  }
+  if (has.memorySettingBytes > 0 && report.memoryBytes > has.memorySettingBytes) {
+    yield {
+      trouble: 'memory-over',
+      sentence: `${id} uses ${formatBytes(report.memoryBytes)} of memory, but its setting is ${formatBytes(has.memorySettingBytes)}.`,
+      advice:
+        'Raise --memory and its container, or use fewer connections. If the node is embedded, the memory of its application counts too.',
+    };
+  }
+  const records = (report.contents?.keys ?? 0) + (report.contents?.tombstones ?? 0);
+  const isFull = has.indexCapacity > 0 && records > has.indexCapacity;
+  if (!isFull || report.storeReads - before.storeReads < BUSY_READS) return;
+  // With room for a quarter more keys.
+  const { indexBytes } = planMemory(has.memorySettingBytes);
+  const needed = memoryForIndex((1.25 * indexBytes * records) / has.indexCapacity);
+  yield {
+    trouble: 'memory-small',
+    sentence: `${id} has ${formatItems(records, 'record')}, and its ${setting} of memory index ${formatCount(has.indexCapacity)}. Writes of the others must read the disk first.`,
+    advice: `Start it with --memory ${needed / 2 ** 20}MiB.`,
+  };
+}
+
+/** Shares are of the whole cluster. SDKs send a key to one node, where its share is higher. */
+export function* hotKeys({ nodes }: Look): Iterable<Finding> {
+  const sampled = sum(nodes.map(({ slow }) => slow?.sampled ?? 0));
+  const entries = nodes
+    .flatMap(({ id, slow }) => (slow?.hotKeys ?? []).map((hot) => ({ ...hot, id })))
+    .sort((a, b) => b.count - a.count);
+  const totals = new Map<string, { node: string; total: number }>();
+  for (const { id, key, count } of entries) {
+    const text = bytesToDisplay(key);
+    const { node = id, total = 0 } = totals.get(text) ?? {};
+    totals.set(text, { node, total: total + count });
+  }
+  for (const [key, { node, total }] of totals) {
+    if (total < Math.max(HOT_SAMPLES, HOT_SHARE * sampled)) continue;
+    yield {
+      trouble: 'hot-key',
+      node,
+      sentence: `${Math.round((100 * total) / sampled)} % of the requests are for ${key}.`,
+      advice: 'Cache it, or spread it over several keys.',
+    };
+  }
+}

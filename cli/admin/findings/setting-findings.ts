@@ -1,0 +1,102 @@
+import { adviseOnIgnored, describeIgnored } from '../../../src/node/ignored-settings.js';
+import type { IgnoredSetting } from '../../../src/wire/messages/reports.js';
+import { formatDuration, formatItems, formatNames } from '../../output/format.js';
+import { running, type Look, type Running } from '../look.js';
+import type { Finding } from '../verdict.js';
+
+/** Refusals come in bursts, which a look of one second would often miss. */
+const LIMITED_WITHIN_MS = 60_000;
+
+/** Settings that must be the same on all nodes, with what happens otherwise. */
+const SHARED = [
+  ['max-value-bytes', 'maxValueBytes', 'A large value is taken or refused, depending on the node.'],
+  ['max-drift-ms', 'maxDriftMs', 'They disagree on which clocks and stamps are wrong.'],
+] as const;
+
+export function* settingFindings(look: Look): Iterable<Finding> {
+  const nodes = running(look);
+  for (const node of nodes) {
+    yield* flags(node, look);
+    yield* rateLimits(node);
+  }
+  yield* ignoredSettings(look, ({ original }) => !original);
+  for (const [setting, field, effect] of SHARED) {
+    const values = nodes.flatMap(({ id, welcome }) =>
+      welcome ? { id, value: welcome[field] } : [],
+    );
+    const other = values.find(({ value }) => value !== values[0]?.value);
+    if (other === undefined) continue;
+    const each = values.map(({ id, value }) => `${id} has ${value}`).join(', ');
+    yield {
+      trouble: 'settings-differ',
+      node: other.id,
+      sentence: `${setting} differs: ${each}. ${effect}`,
+      advice: 'Give all nodes the same value, and restart those that change.',
+    };
+  }
+}
+
+/** Settings from before a member change. They are no mistake, because the change was deliberate. */
+export function describeOutdatedSettings(look: Look): string[] {
+  const outdated = ignoredSettings(look, ({ original }) => original);
+  return outdated.map(({ sentence, advice }) => `${sentence} ${advice}`);
+}
+
+/** One finding for each setting, however many nodes have it. */
+function ignoredSettings(look: Look, isWanted: (setting: IgnoredSetting) => boolean): Finding[] {
+  const groups = new Map<string, { node: string; others: string[]; advice: string }>();
+  for (const { id, report } of running(look)) {
+    for (const setting of report.conditions?.ignoredSettings.filter(isWanted) ?? []) {
+      const text = describeIgnored(setting);
+      const group = groups.get(text);
+      if (group) group.others.push(id);
+      else groups.set(text, { node: id, others: [], advice: adviseOnIgnored(setting) });
+    }
+  }
+  return Array.from(groups, ([text, { node, others, advice }]) => ({
+    trouble: 'setting-ignored',
+    node,
+    sentence: `On ${formatNames([node, ...others])}, ${text}.`,
+    advice,
+  }));
+}
+
+/** The cluster of `kvctl dev cluster`, which exists to be broken, and always takes faults. */
+export function isLocalCluster({ cluster, nodes }: Look): boolean {
+  return (
+    cluster.clusterName === 'local' &&
+    nodes.every(({ address }) => address.startsWith('127.0.0.1:'))
+  );
+}
+
+function* flags({ id, report: { conditions } }: Running, look: Look): Iterable<Finding> {
+  if (conditions?.trustFolder) {
+    yield {
+      trouble: 'trusts-folder',
+      node: id,
+      sentence: `${id} runs with --trust-folder. Started like that again, it would serve even if it had lost writes.`,
+      advice: 'Take the setting out, and restart it once all nodes serve.',
+    };
+  }
+  if (conditions?.unsafeFaults && !isLocalCluster(look)) {
+    yield {
+      trouble: 'unsafe-faults',
+      node: id,
+      sentence: `${id} runs with --unsafe-faults, so callers can cut it off and change its clock.`,
+      advice: 'Unless this cluster is for tests, restart it without that setting.',
+    };
+  }
+}
+
+function* rateLimits({ id, report, before }: Running): Iterable<Finding> {
+  for (const { role, calls, agoMs } of report.conditions?.limitedRoles ?? []) {
+    if (agoMs > LIMITED_WITHIN_MS) continue;
+    yield {
+      trouble: 'rate-limited',
+      node: id,
+      fails: agoMs < report.uptimeMs - (before ?? report).uptimeMs,
+      sentence: `The rate limit of role ${role} has refused ${formatItems(calls, 'call')} on ${id}, the last one ${formatDuration(agoMs)} ago.`,
+      advice: `Raise it with kvctl role grant ${role} --per-second CALLS, or slow down the clients of that role.`,
+    };
+  }
+}

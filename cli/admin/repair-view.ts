@@ -1,0 +1,69 @@
+import type {
+  HintsReport,
+  RepairStatusReport,
+  RoundReport,
+} from '../../src/wire/messages/reports.js';
+import { formatBytes, formatCount, formatDuration, formatItems } from '../output/format.js';
+import { reported, type NodeReport } from './node-reports.js';
+import type { Column } from '../output/output.js';
+
+export const REPAIR_COLUMNS: readonly Column<NodeReport>[] = [
+  { title: 'NODE', cell: ({ id }) => id },
+  reported('HINTS OWED', ({ hints }) => hintedText(hints)),
+  reported('DIFFERING', ({ repair }) => repair, differingText),
+  reported('REPAIRED', ({ repair }) => repair.bytes, formatBytes),
+  reported('LAST COMPARED', ({ repair }) => repair.rounds.map(roundText).join('; ')),
+];
+
+/** What an operator should know about the repair of a node. Empty if all is well. */
+export function repairNotes({ id, report }: NodeReport): string[] {
+  if (report === undefined) return [];
+  const notes: string[] = [];
+  const { repair, hints } = report;
+  if (!repair.treesReady) {
+    notes.push(
+      `${id} is rebuilding its hash trees, and cannot be compared with others until that is done`,
+    );
+  }
+  if (repair.corruptKeys > 0) {
+    const keys = formatItems(repair.corruptKeys, 'key');
+    notes.push(
+      `${id} has damaged records of ${keys} (checksums fail). Start all replicas, and wait for the repair. Only if the records stay damaged then, \`kvctl repair --node ${id} --accept-loss\` gives them up`,
+    );
+  }
+  for (const { target, keys } of hints.owed) {
+    const isReached =
+      report.peers.some(({ nodeId, state }) => nodeId === target && state === 'connected') &&
+      report.members.some(({ nodeId, status }) => nodeId === target && status === 'alive');
+    const owed = `${id} owes ${formatItems(keys, 'key')} to ${target}`;
+    const them = keys === 1 ? 'it' : 'them';
+    if (isReached) notes.push(`${owed}, and is delivering ${them} now`);
+    else notes.push(`${owed}, and will deliver ${them} once ${target} is reachable again`);
+  }
+  return notes;
+}
+
+export function hintedText({ owed }: HintsReport): string {
+  if (owed.length === 0) return 'none';
+  return owed.map(({ target, keys }) => `${formatCount(keys)} to ${target}`).join(', ');
+}
+
+function differingText({ treesReady, partitionsDiffering }: RepairStatusReport): string {
+  return treesReady ? formatCount(partitionsDiffering) : 'rebuilding';
+}
+
+/** `n2 equal 3 s ago`, `n2 mended 5 keys (1.2 KiB) 3 s ago`, `n2 never`. */
+export function roundText({ peer, result, reason, agoMs, keys, bytes }: RoundReport): string {
+  if (result === 'never') return `${peer} never`;
+  const ago = `${formatDuration(agoMs)} ago`;
+  if (result === 'equal') return `${peer} equal ${ago}`;
+  if (result === 'mended') {
+    return `${peer} repaired ${formatItems(keys, 'key')} (${formatBytes(bytes)}) ${ago}`;
+  }
+  return `${peer} incomplete ${ago}: ${withoutName(peer, reason)}`;
+}
+
+/** Removes the node's name from the start of a reason, where the name is shown already. */
+export function withoutName(node: string, reason: string): string {
+  return reason.startsWith(`${node}: `) ? reason.slice(node.length + 2) : reason;
+}

@@ -1,0 +1,74 @@
+import type { Placement } from '../../../src/core/cluster/placement.js';
+import { EVERY_PARTITION } from '../../../src/core/members/member-list.js';
+import { planMemory } from '../../../src/core/memory-plan.js';
+import { reserveFor } from '../../../src/io/level/disk-space.js';
+import { sum } from '../../../src/observe/histogram.js';
+import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
+import type { SeenMember } from '../look.js';
+
+/** The disk use of one node around a member change. */
+export interface DiskForecast {
+  readonly node: string;
+  readonly partitionsBefore: number;
+  readonly partitionsAfter: number;
+  readonly expectedBytes: number;
+  /** What it copies. It deletes the partitions that it gives up only afterwards. */
+  readonly incomingBytes: number;
+  /** Undefined if the node does not report it. */
+  readonly storeBytes: number | undefined;
+  /** Free space beyond the reserve that it will need. Undefined if the node does not report it. */
+  readonly roomBytes: number | undefined;
+}
+
+/** Assumes that all partitions have the same size, because keys are spread by hash. */
+export function forecastDisks(
+  nodes: readonly SeenMember[],
+  before: Placement,
+  after: Placement,
+): DiskForecast[] {
+  // A node that is being rebuilt would make partitions look smaller than they are.
+  const filled = nodes.filter(
+    ({ report }) => report && ['serving', 'quarantined', 'read-only'].includes(report.state),
+  );
+  const partitionBytes =
+    sum(filled.map(({ report }) => report?.storeBytes ?? 0)) /
+    Math.max(sum(filled.map(({ id }) => partitionsOf(id, before).length)), 1);
+  return nodes.map((node) => {
+    const { id, report } = node;
+    const [held, planned] = [partitionsOf(id, before), partitionsOf(id, after)];
+    const kept = planned.filter((partition) => held.includes(partition)).length;
+    const ownPartitionBytes =
+      report && kept > 0 && (filled.includes(node) || filled.length === 0)
+        ? report.storeBytes / held.length
+        : partitionBytes;
+    const incomingBytes = Math.round((planned.length - kept) * partitionBytes);
+    return {
+      node: id,
+      partitionsBefore: held.length,
+      partitionsAfter: planned.length,
+      expectedBytes: Math.round(kept * ownPartitionBytes) + incomingBytes,
+      incomingBytes,
+      storeBytes: report?.storeBytes,
+      roomBytes: report && roomFor(incomingBytes, report),
+    };
+  });
+}
+
+function partitionsOf(id: string, { members, preference }: Placement): number[] {
+  const index = members.findIndex((member) => member.id === id);
+  return EVERY_PARTITION.filter((partition) => preference[partition]?.includes(index));
+}
+
+/** The reserve for compactions grows with the store, so the present one would be too small. */
+function roomFor(
+  incomingBytes: number,
+  { load, storeBytes }: NodeStatusReport,
+): number | undefined {
+  if (!load?.resources.diskSizeBytes) return undefined;
+  const { diskFreeBytes, diskReservedBytes, memorySettingBytes } = load.resources;
+  // Nodes before 0.4.0 keep no reserve.
+  if (diskReservedBytes === 0) return diskFreeBytes;
+  const { writeBufferBytes } = planMemory(memorySettingBytes);
+  const { compaction, headroom } = reserveFor(storeBytes + incomingBytes, writeBufferBytes);
+  return Math.max(diskFreeBytes - compaction - headroom, 0);
+}

@@ -1,0 +1,147 @@
+import {
+  countsFor,
+  membersIn,
+  QUORUM,
+  reportTolerance,
+  servedShare,
+  zonesOf,
+  type LevelInZone,
+} from '../../../src/core/cluster/fault-tolerance.js';
+import type { Placement } from '../../../src/core/cluster/placement.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
+import { isLocal } from '../../../src/core/quorums/consistency.js';
+import { usageError } from '../../output/failure.js';
+import { placementOf, running, type Look, type SeenMember } from '../look.js';
+import { hears } from '../peers.js';
+import { formatNames } from '../../output/format.js';
+import type { Settings } from '../../options/settings.js';
+import { formatShare } from './tolerance-view.js';
+import { findUnavailable, type UnavailableNode } from './unavailable-nodes.js';
+
+export interface StopCheck {
+  /** `never`: not even if all other nodes were healthy, so waiting cannot help. */
+  readonly answer: 'yes' | 'not-now' | 'never';
+  readonly reason: string;
+  /** For `not-now`: the other nodes that cannot be counted on. */
+  readonly unavailable: readonly UnavailableNode[];
+}
+
+export type Wanted = Pick<Settings, 'consistency' | 'zone'>;
+
+/** Returns a reason not to count on a serving node, which completes a sentence that begins with its id. */
+export type Exclusion = (node: SeenMember) => string | undefined;
+
+/** Whether all keys stay available if these nodes stop now. */
+export function checkStop(
+  look: Look,
+  ids: readonly string[],
+  wanted: Wanted,
+  exclude?: Exclusion,
+): StopCheck {
+  // A change can switch to other replicas at any moment, and then needs the old and the new ones.
+  const change = findChange(look);
+  if (change !== undefined) return unsafeBecause(`members are changing: ${change}`);
+  if (!look.nodes.some(({ id }) => ids.includes(id))) return safeBecause('only members hold keys');
+
+  const placement = placementOf(look);
+  const requests = chooseLevels(placement, ids, wanted);
+  for (const request of requests) {
+    const share = servedShare(placement, ids, request);
+    if (share === 1) continue;
+    const reason = `${describeLoss(request, share)}, even with all other nodes up`;
+    return { answer: 'never', reason, unavailable: [] };
+  }
+  for (const request of requests) {
+    const others = look.nodes.filter((node) => !ids.includes(node.id) && countsFor(request, node));
+    const shareWithout = (more: readonly string[]): number =>
+      servedShare(placement, [...ids, ...more], request);
+    const unavailable = findUnreliable(look, others, shareWithout, exclude);
+    const share = shareWithout(idsOf(unavailable));
+    if (share === 1) continue;
+    const causes = formatNames(unavailable.map(({ id, reason }) => `${id} ${reason}`));
+    const reason = `${describeLoss(request, share)}, because ${causes}`;
+    return { answer: 'not-now', reason, unavailable };
+  }
+  return safeBecause(`all keys stay available at ${formatNames(requests.map(describeLevel))}`);
+}
+
+export function safeBecause(reason: string): StopCheck {
+  return { answer: 'yes', reason, unavailable: [] };
+}
+
+export function unsafeBecause(reason: string): StopCheck {
+  return { answer: 'not-now', reason, unavailable: [] };
+}
+
+/** The member change in progress, if there is one. Nodes with an outdated list cannot tell. */
+export function findChange(look: Look): string | undefined {
+  for (const node of running(look)) {
+    const lead = listLeadOf(node, look);
+    if (lead >= 0 && node.report.memberChange?.change) return node.report.memberChange.change;
+    if (lead > 0) return `${node.id} has a newer member list`;
+  }
+  return undefined;
+}
+
+/** By how many versions the node's member list is ahead of the one that the look is based on. */
+export function listLeadOf({ report }: SeenMember, { cluster }: Look): number {
+  return report?.memberChange ? report.memberChange.listVersion - cluster.placementVersion : 0;
+}
+
+/**
+ * Stricter than `cluster status`, because a wrong yes causes an outage. A link counts only with a
+ * recent ping, and a node only if it can answer for every one of its keys.
+ */
+function findUnreliable(
+  look: Look,
+  nodes: readonly SeenMember[],
+  shareWithout: (ids: readonly string[]) => number,
+  exclude?: Exclusion,
+): UnavailableNode[] {
+  const impaired = nodes.flatMap((node) => {
+    const { id, report } = node;
+    if (report?.state !== 'serving') return [];
+    const reason = exclude?.(node);
+    if (reason !== undefined) return { id, reason };
+    if (report.repair.corruptKeys > 0) return { id, reason: 'has damaged records' };
+    return listLeadOf(node, look) < 0 ? { id, reason: 'has an outdated member list' } : [];
+  });
+  const others = nodes.filter(({ id }) => !idsOf(impaired).includes(id));
+  const shareAmongOthers = (ids: readonly string[]) => shareWithout([...idsOf(impaired), ...ids]);
+  return [...impaired, ...findUnavailable(others, hears, shareAmongOthers)];
+}
+
+/**
+ * The levels to protect. By default that is QUORUM, and LOCAL_QUORUM in each zone that is built to
+ * survive a failure and is stopped only in part.
+ */
+function chooseLevels(placement: Placement, ids: readonly string[], wanted: Wanted): LevelInZone[] {
+  const { consistency: level } = wanted;
+  const zones = zonesOf(placement.members);
+  if (wanted.zone !== undefined && !zones.includes(wanted.zone))
+    throw usageError(
+      `--zone: there is no zone "${wanted.zone}"`,
+      `The cluster has ${zones.join(', ')}.`,
+    );
+  if (level !== undefined) {
+    if (!isLocal(level)) return [{ level, zone: '' }];
+    return (wanted.zone === undefined ? zones : [wanted.zone]).map((zone) => ({ level, zone }));
+  }
+  const isPartlyStopped = (zone: string): boolean => {
+    const members = membersIn(zone, placement.members);
+    const stopped = members.filter(({ id }) => ids.includes(id));
+    return stopped.length > 0 && stopped.length < members.length;
+  };
+  const regions = reportTolerance(placement).filter(
+    (row) => row.level === 'LOCAL_QUORUM' && row.afterNodeLoss === 1 && isPartlyStopped(row.zone),
+  );
+  return [QUORUM, ...(zones.length > 1 ? regions : [])];
+}
+
+function describeLevel({ level, zone }: LevelInZone): string {
+  return isLocal(level) ? `${level} in zone ${zone}` : level;
+}
+
+function describeLoss(request: LevelInZone, share: number): string {
+  return `${describeLevel(request)} would fail for ${formatShare(1 - share)} of the keys`;
+}

@@ -1,0 +1,86 @@
+import type { NodeStatusReport, StopIntent } from '../../../src/wire/messages/reports.js';
+import type { Look, SeenMember } from '../look.js';
+import { reaches } from '../peers.js';
+import {
+  checkStop,
+  safeBecause,
+  type Exclusion,
+  type StopCheck,
+  type Wanted,
+} from './stop-check.js';
+
+/** How long clients and watches get to reconnect to a restarted node before the next one stops. */
+const RECONNECT_MS = 10_000;
+
+const TO_SHUT_DOWN =
+  'to shut down the whole cluster anyway, stop the nodes without waiting for this check';
+
+export interface StopTurn {
+  /** A yes is final only if the node had announced `stopping` before the statuses were read. */
+  readonly check: StopCheck;
+  /** What the node announces next. */
+  readonly intent: StopIntent;
+}
+
+/**
+ * Decides whether it is this node's turn to stop. Nodes that have announced `stopping` count as
+ * down. If two announcements conflict, the node with the higher id goes back to `waiting`.
+ */
+export function decideTurn(look: Look, id: string, wanted: Wanted): StopTurn {
+  const others = look.nodes.filter((node) => node.id !== id);
+  const isLast = others.every((node) => isDown(node, look));
+  // A member that went down without taking its turn is an outage, and no sign of a shutdown.
+  if (isLast || others.every((node) => isLeaving(node, look)))
+    return {
+      check: safeBecause('no other member is staying up, so the whole cluster will be down'),
+      intent: 'stopping',
+    };
+
+  const rivals = others.filter((node) => intentOf(node) === 'stopping');
+  const ahead = rivals.filter((node) => node.id < id);
+  const hasPriority = checkStop(look, [id], wanted, excluding(ahead)).answer === 'yes';
+  const check = checkStop(look, [id], wanted, excluding(rivals));
+  const mayBeShutdown = others.every((node) => isDown(node, look) || isLeaving(node, look));
+  return {
+    check:
+      check.answer === 'not-now' && mayBeShutdown
+        ? { ...check, reason: `${check.reason}; ${TO_SHUT_DOWN}` }
+        : check,
+    intent: hasPriority ? 'stopping' : 'waiting',
+  };
+}
+
+/**
+ * Whether the cluster already works without this node. During a membership change, a node that is
+ * copying some partitions still serves others.
+ */
+export function isOutOfService({ state, memberChange }: NodeStatusReport): boolean {
+  if (state === 'waiting' || state === 'refilling') return !memberChange?.change;
+  return state === 'removed' || state === 'stopping';
+}
+
+function isDown(node: SeenMember, { nodes }: Look): boolean {
+  // A node that only kvctl cannot reach is still up.
+  if (node.report === undefined) return !nodes.some((other) => reaches(other, node.id));
+  return node.report.state === 'stopping';
+}
+
+/** Whether the node is waiting to stop, or has just been given its turn. */
+function isLeaving(node: SeenMember, look: Look): boolean {
+  if (intentOf(node) !== 'none') return true;
+  const hadTurn = look.nodes.some(({ report }) =>
+    report?.conditions?.stoppingPeers.includes(node.id),
+  );
+  return hadTurn && isDown(node, look);
+}
+
+function intentOf({ report }: SeenMember): StopIntent {
+  return report?.conditions?.stopIntent || 'none';
+}
+
+function excluding(stopping: readonly SeenMember[]): Exclusion {
+  return (node) => {
+    if (stopping.includes(node)) return 'is about to stop';
+    return node.report && node.report.uptimeMs < RECONNECT_MS ? 'has only just started' : undefined;
+  };
+}

@@ -1,0 +1,55 @@
+import type { Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
+import { isLocal } from '../../../src/core/quorums/consistency.js';
+import { formatNames } from '../../output/format.js';
+import { figure, renderTable } from '../../output/output.js';
+import type { ToleranceRow } from '../../ui/api.js';
+
+/** A percentage that is 0 % only for no keys, and 100 % only for all keys. */
+export function formatShare(share: number): string {
+  const percent = Math.round(100 * share);
+  return `${share > 0 && share < 1 ? Math.min(Math.max(percent, 1), 99) : percent} %`;
+}
+
+/** The report as text. Figures that differ from `before` show both values. Equal zones share a row. */
+export function formatTolerance(after: readonly Tolerance[], before = after): ToleranceRow[] {
+  const rows = new Map<string, { cells: Omit<ToleranceRow, 'zones'>; zones: Set<string> }>();
+  for (const { level, zone } of [...after, ...before]) {
+    const [from, to] = [before, after].map((report) =>
+      report.find((row) => row.level === level && row.zone === zone),
+    );
+    const format = (field: 'now' | 'afterNodeLoss' | 'afterZoneLoss'): string =>
+      // A zone without nodes serves nothing.
+      formatChange(formatShare(from?.[field] ?? 0), formatShare(to?.[field] ?? 0));
+    const cells = {
+      level: level === 'QUORUM' ? 'QUORUM, LINEARIZABLE' : level,
+      now: format('now'),
+      afterNodeLoss: format('afterNodeLoss'),
+      afterZoneLoss: format('afterZoneLoss'),
+    };
+    const key = JSON.stringify(cells);
+    const zones = rows.get(key)?.zones ?? new Set();
+    rows.set(key, { cells, zones: zones.add(isLocal(level) ? zone : 'any') });
+  }
+  return [...rows.values()].map(({ cells, zones }) => ({
+    ...cells,
+    zones: formatNames([...zones]),
+  }));
+}
+
+export function formatChange(before: string, after: string): string {
+  return before === after ? after : `${before} -> ${after}`;
+}
+
+export function renderTolerance(rows: readonly ToleranceRow[], baseline: 'NOW' | 'ALL UP'): string {
+  const table = renderTable<ToleranceRow>(
+    [
+      { title: 'KEYS AVAILABLE AT', cell: ({ level }) => level },
+      { title: 'FROM ZONE', cell: ({ zones }) => zones },
+      figure(baseline, ({ now }) => now),
+      figure('IF A NODE FAILS', ({ afterNodeLoss }) => afterNodeLoss),
+      figure('IF A ZONE FAILS', ({ afterZoneLoss }) => afterZoneLoss),
+    ],
+    rows,
+  );
+  return `${table}For LOCAL levels, IF A ZONE FAILS means a zone other than the client's, unless there is only one.\n`;
+}

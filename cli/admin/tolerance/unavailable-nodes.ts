@@ -1,0 +1,82 @@
+import {
+  countsFor,
+  reportTolerance,
+  servedShare,
+  type Tolerance,
+} from '../../../src/core/cluster/fault-tolerance.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
+import { placementOf, type Look, type Running, type SeenMember } from '../look.js';
+import { reaches } from '../peers.js';
+import { diskHangs } from '../verdict.js';
+import { formatNames } from '../../output/format.js';
+
+export interface UnavailableNode {
+  readonly id: string;
+  /** Completes a sentence that begins with the id. */
+  readonly reason: string;
+}
+
+/** The fault-tolerance report of the cluster in its present state. */
+export function reportLiveTolerance(look: Look): Tolerance[] {
+  const placement = placementOf(look);
+  return reportTolerance(placement, (request) => {
+    const counted = look.nodes.filter((node) => countsFor(request, node));
+    return idsOf(findUnavailable(counted, reaches, (ids) => servedShare(placement, ids, request)));
+  });
+}
+
+/** For each serving node, the serving nodes with which it has no two-way connection. */
+type Cuts = ReadonlyMap<string, ReadonlySet<string>>;
+
+/**
+ * The nodes to leave out so that all others serve, and reach each other in both directions. If the
+ * network is split, the side with the largest `shareWithout` stays, as it does in a load balancer.
+ */
+export function findUnavailable(
+  nodes: readonly SeenMember[],
+  hasLink: (from: Running, to: string) => boolean,
+  shareWithout: (ids: readonly string[]) => number,
+): UnavailableNode[] {
+  const down: UnavailableNode[] = [];
+  const serving: Running[] = [];
+  for (const node of nodes) {
+    const { id, report } = node;
+    if (report === undefined) down.push({ id, reason: 'does not answer' });
+    else if (report.state !== 'serving') down.push({ id, reason: `is ${report.state}` });
+    else if (diskHangs(report)) down.push({ id, reason: 'has a disk that hangs' });
+    else serving.push({ ...node, report });
+  }
+  const isCut = (a: Running, b: Running) => a !== b && !(hasLink(a, b.id) && hasLink(b, a.id));
+  const cuts: Cuts = new Map(
+    serving.map((node) => [node.id, new Set(idsOf(serving.filter((other) => isCut(node, other))))]),
+  );
+  // Nodes with the same broken links are on the same side.
+  const sides = new Map([...cuts.values()].map((peers) => [[...peers].join(), peers]));
+  const [best] = [...sides.values()]
+    .map((peers) => leaveOutRemainingCuts(cuts, peers))
+    .map((ids) => ({ ids, share: shareWithout([...idsOf(down), ...ids]) }))
+    .sort((a, b) => b.share - a.share || a.ids.length - b.ids.length);
+  const leftOut = best?.ids ?? [];
+  const describe = (id: string): UnavailableNode => ({
+    id,
+    reason: `has no two-way connection with ${formatNames([...(cuts.get(id) ?? [])])}`,
+  });
+  return [...down, ...leftOut.map(describe)];
+}
+
+/**
+ * Returns `first`, and further nodes until no broken link is left. It takes the node with the most
+ * broken links first. With overlapping cuts, that may leave out more than necessary, but never too few.
+ */
+function leaveOutRemainingCuts(cuts: Cuts, first: ReadonlySet<string>): string[] {
+  const leftOut = new Set(first);
+  for (;;) {
+    const worst = [...cuts]
+      .filter(([id]) => !leftOut.has(id))
+      .map(([id, peers]) => ({ id, count: [...peers].filter((peer) => !leftOut.has(peer)).length }))
+      .sort((a, b) => a.count - b.count)
+      .pop();
+    if (worst === undefined || worst.count === 0) return [...leftOut];
+    leftOut.add(worst.id);
+  }
+}

@@ -1,0 +1,67 @@
+import type { Span } from '../../src/wire/messages/reports.js';
+import { formatMs } from '../output/format.js';
+import { figure, renderTable } from '../output/output.js';
+
+const BAR_WIDTH = 40;
+const SHOWN_SHARE = 0.05;
+
+interface Row {
+  readonly span: Span;
+  readonly depth: number;
+  /** Since the beginning of the trace. */
+  readonly fromMs: number;
+}
+
+/**
+ * Orders spans as a tree on one time axis. Clocks of nodes differ, so a span is placed in the middle
+ * of a parent on another node.
+ */
+export function placeSpans(spans: readonly Span[]): { rows: Row[]; wholeMs: number } {
+  const unplaced = new Set(spans.toSorted((a, b) => a.atMs - b.atMs));
+  const ids = new Set(spans.map(({ spanId }) => spanId));
+  const roots = [...unplaced].filter(({ parentId }) => !ids.has(parentId));
+  const rows: Row[] = [];
+  const place = (span: Span, depth: number, fromMs: number): void => {
+    unplaced.delete(span);
+    rows.push({ span, depth, fromMs });
+    for (const child of unplaced) {
+      if (child.parentId !== span.spanId) continue;
+      const laterMs =
+        child.node === span.node ? child.atMs - span.atMs : (span.tookMs - child.tookMs) / 2;
+      place(child, depth + 1, fromMs + Math.max(laterMs, 0));
+    }
+  };
+  for (const root of roots) place(root, 0, root.atMs - (roots[0] as Span).atMs);
+  const wholeMs = rows.reduce((most, { span, fromMs }) => Math.max(most, fromMs + span.tookMs), 0);
+  return { rows, wholeMs };
+}
+
+/** Draws spans as a tree with bars. Unless `all` is set, short phases are left out. */
+export function traceText(spans: readonly Span[], all: boolean): string {
+  const { rows, wholeMs } = placeSpans(spans);
+  const cells = (ms: number): number => Math.round((ms / wholeMs) * BAR_WIDTH) || 0;
+  return renderTable<Row>(
+    [
+      { title: 'SPAN', cell: ({ span, depth }) => '  '.repeat(depth) + labelOf(span) },
+      { title: 'ON', cell: ({ span }) => span.node },
+      figure('TOOK', ({ span }) => formatMs(span.tookMs)),
+      {
+        title: '',
+        cell: ({ span, fromMs }) =>
+          ' '.repeat(cells(fromMs)) + ('█'.repeat(cells(span.tookMs)) || '▏'),
+      },
+      { title: '', cell: ({ span }) => span.error },
+    ],
+    rows.filter(
+      ({ span }) => all || span.kind !== 'INTERNAL' || span.tookMs >= wholeMs * SHOWN_SHARE,
+    ),
+  );
+}
+
+export function labelOf({ name, texts }: Span): string {
+  const { 'server.address': host, 'server.port': port } = texts;
+  const called = texts['quorate.peer'] ?? (host && `${host}:${port}`);
+  const label = called ? `call ${called}` : (name.split('/')[1]?.toLowerCase() ?? name);
+  const remark = texts['quorate.reason'] ?? texts['quorate.read.from'];
+  return remark === undefined ? label : `${label} (${remark})`;
+}

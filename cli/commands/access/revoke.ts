@@ -1,0 +1,38 @@
+import { setTimeout as sleep } from 'node:timers/promises';
+import { changeAccess, storedAccess } from '../../admin/access/change-access.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+/** Certificates state whole seconds. One from the second of the revocation counts as revoked. */
+const NEXT_SECOND_MS = 1_000;
+
+export function revokeCommand(): KvCommand {
+  return new KvCommand('revoke', 'revoke all certificates issued to a name so far')
+    .argument('<name>', 'name of an application, user or node, as shown by kvctl cert show')
+    .option('--dry-run', 'show what would change, without changing it')
+    .details(
+      `
+Requires the admin role and a quorum. Nodes close all open connections that use the name,
+regardless of role. Certificates issued after this command finishes are valid immediately.
+
+Waits up to 10 seconds for all nodes to apply the revocation. If some have not, it lists them and
+exits with 5.
+
+Example:
+  kvctl revoke shop --identity prod/admin.pem`,
+    )
+    .run(async (settings, name: string, { dryRun }: { dryRun?: true }) => {
+      let nextSecond: Promise<void> | undefined;
+      await changeAccess(settings, {
+        revokes: name,
+        isDryRun: dryRun,
+        edit(stored, { wallMs }) {
+          nextSecond ??= sleep(NEXT_SECOND_MS);
+          const { roles, revoked } = storedAccess(stored);
+          // After a clock was set back, an earlier time would let revoked certificates in again.
+          const atMs = Math.max(wallMs, revoked.get(name) ?? wallMs);
+          return { roles, revoked: new Map(revoked).set(name, atMs) };
+        },
+      });
+      await nextSecond;
+    });
+}

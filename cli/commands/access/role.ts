@@ -1,0 +1,232 @@
+import {
+  ACCESS_KEY,
+  accessToJson,
+  decodeAccess,
+  decodeAccessIfValid,
+  EMPTY_ACCESS,
+  MAX_PER_SECOND,
+} from '../../../src/core/access/access-record.js';
+import { BUILT_IN_ROLES, type RoleRules } from '../../../src/core/access/grant.js';
+import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
+import { withKv } from '../../options/connection.js';
+import { notFound, usageError, type CommandFailure } from '../../output/failure.js';
+import { openInput, readWhole } from '../../input/input.js';
+import { isoTime } from '../../output/entry-view.js';
+import { isJson, note, printRows, printView, writeData, type Column } from '../../output/output.js';
+import { changeAccess, storedAccess } from '../../admin/access/change-access.js';
+import {
+  addRevocations,
+  listEssentialCertificates,
+  warnOfLockouts,
+  warnOfSkippedRevocations,
+} from '../../admin/access/lockouts.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+const ROLE_COLUMNS: readonly Column<readonly [string, RoleRules]>[] = [
+  { title: 'ROLE', cell: ([name]) => name },
+  { title: 'READ', cell: ([, { read }]) => prefixList(read) },
+  { title: 'READ AND WRITE', cell: ([, { write }]) => prefixList(write) },
+  { title: 'PER SECOND', align: 'right', cell: ([, { perSecond }]) => String(perSecond ?? '-') },
+];
+
+const REVOKED_COLUMNS: readonly Column<readonly [string, number]>[] = [
+  { title: 'REVOKED', cell: ([name]) => name },
+  { title: 'IF ISSUED BEFORE', cell: ([, atMs]) => isoTime(atMs) },
+];
+
+export function roleCommand(): KvCommand {
+  return new KvCommand('role', 'show or change which keys each role may read and write')
+    .details(
+      `
+Changes need the role admin and a quorum. The roles reader, writer, admin and node are built in.
+Changes also apply to open connections. The command waits up to 10 s for all nodes to apply them.
+
+Examples:
+  kvctl role set orders --write orders/ --write lock/orders/ --read config/
+  kvctl role grant orders --read prices/
+  kvctl role -o json > access.json
+  kvctl role load access.json`,
+    )
+    .addCommand(listCommand(), { isDefault: true })
+    .addCommand(setCommand())
+    .addCommand(grantCommand())
+    .addCommand(deleteCommand())
+    .addCommand(loadCommand());
+}
+
+function listCommand(): KvCommand {
+  return new KvCommand('list', 'list custom roles and revocations (the default)').run(
+    async (settings) => {
+      const { output = 'table' } = settings;
+      const record = storedAccess(
+        await withKv(settings, (kv) => kv.get(ACCESS_KEY, { consistency: 'QUORUM' })),
+      );
+      if (isJson(output)) return printView(output, accessToJson(record), '');
+      await printRows(output, ROLE_COLUMNS, [...record.roles]);
+      if (record.revoked.size > 0) {
+        await writeData('\n');
+        await printRows(output, REVOKED_COLUMNS, [...record.revoked]);
+      }
+      note(`Built in: ${[...BUILT_IN_ROLES.keys()].join(', ')}.`);
+    },
+  );
+}
+
+interface ChangeOptions {
+  readonly dryRun?: true;
+}
+
+interface LoadOptions extends ChangeOptions {
+  readonly replaceRevocations?: true;
+  readonly spareMembers?: true;
+}
+
+type RuleOptions = Partial<RoleRules> & ChangeOptions;
+
+function changeCommand(name: string, description: string): KvCommand {
+  return new KvCommand(name, description).option(
+    '--dry-run',
+    'show what would change, without changing it',
+  );
+}
+
+function ruleCommand(name: string, description: string, defaultLimit: string): KvCommand {
+  return changeCommand(name, description)
+    .argument('<name>', 'role name, as used in kvctl cert add --role')
+    .option(
+      '--read <prefix>',
+      "allow reading keys with this prefix; '' for all keys (repeatable)",
+      collect,
+    )
+    .option(
+      '--write <prefix>',
+      'allow reading and writing keys with this prefix (repeatable)',
+      collect,
+    )
+    .count(
+      '--per-second <calls>',
+      `per node, shared by all identities with the role (default: ${defaultLimit})`,
+      1,
+      MAX_PER_SECOND,
+    );
+}
+
+function rulesOf({ read = [], write = [], perSecond }: RuleOptions): RoleRules {
+  if ([...read, ...write].some((prefix) => prefix.endsWith('*'))) {
+    note('warning: * is no wildcard here; a prefix covers all keys that begin with it');
+  }
+  return { read, write, ...(perSecond !== undefined && { perSecond }) };
+}
+
+function setCommand(): KvCommand {
+  return ruleCommand('set', 'create a role, or replace all its rules', 'no limit')
+    .details(
+      '\nRemoves every rule that you do not repeat, including the rate limit. To keep them, use\nkvctl role grant.',
+    )
+    .run(async (settings, name: string, options: RuleOptions) => {
+      const rules = rulesOf(options);
+      if (rules.read.length + rules.write.length === 0) {
+        throw usageError(
+          'give --read or --write',
+          'This command replaces all rules of the role. To change only its limit, use kvctl role grant.',
+        );
+      }
+      await changeAccess(settings, {
+        isDryRun: options.dryRun,
+        edit(stored) {
+          const { roles, revoked } = storedAccess(stored);
+          return { roles: new Map(roles).set(name, rules), revoked };
+        },
+      });
+    });
+}
+
+function grantCommand(): KvCommand {
+  return ruleCommand('grant', 'add prefixes to a role, and keep its other rules', 'unchanged')
+    .details(
+      '\nCreates the role if it does not exist. Concurrent grants do not overwrite each other.',
+    )
+    .run(async (settings, name: string, options: RuleOptions) => {
+      const granted = rulesOf(options);
+      const hasPrefixes = granted.read.length + granted.write.length > 0;
+      if (!hasPrefixes && granted.perSecond === undefined)
+        throw usageError('give --read, --write or --per-second');
+      let isNew = false;
+      await changeAccess(settings, {
+        isDryRun: options.dryRun,
+        edit(stored) {
+          const { roles, revoked } = storedAccess(stored);
+          const old = roles.get(name);
+          isNew = old === undefined;
+          if (isNew && !hasPrefixes) throw noSuchRole(name);
+          const read = [...new Set([...(old?.read ?? []), ...granted.read])];
+          const write = [...new Set([...(old?.write ?? []), ...granted.write])];
+          return { roles: new Map(roles).set(name, { ...old, ...granted, read, write }), revoked };
+        },
+      });
+      if (isNew) note(`${options.dryRun ? 'would create' : 'created'} role ${name}`);
+    });
+}
+
+function deleteCommand(): KvCommand {
+  return changeCommand('delete', 'delete a role; its identities lose access to all keys')
+    .argument('<name>', 'name of a custom role')
+    .run(async (settings, name: string, options: ChangeOptions) => {
+      await changeAccess(settings, {
+        isDryRun: options.dryRun,
+        edit(stored) {
+          const before = storedAccess(stored);
+          const roles = new Map(before.roles);
+          if (roles.delete(name)) return { ...before, roles };
+          throw noSuchRole(name);
+        },
+      });
+    });
+}
+
+function noSuchRole(name: string): CommandFailure {
+  return notFound(`there is no custom role "${name}"`, 'See kvctl role.');
+}
+
+function loadCommand(): KvCommand {
+  return changeCommand(
+    'load',
+    'replace all custom roles with those in a file, and add its revocations',
+  )
+    .argument('<file>', 'output of kvctl role -o json, or - for standard input')
+    .option('--replace-revocations', 'also remove revocations that are not in the file')
+    .option('--spare-members', 'skip revocations that could lock out a member or this command')
+    .run(async (settings, file: string, options: LoadOptions) => {
+      const loaded = decodeAccess(
+        await readWhole(openInput(file, ''), 2 * DEFAULT_LIMITS.maxValueBytes),
+      );
+      let endangered: readonly string[] = [];
+      await changeAccess(settings, {
+        isDryRun: options.dryRun,
+        edit(stored, { nodes }) {
+          const { revoked: current } = (stored && decodeAccessIfValid(stored)) ?? EMPTY_ACCESS;
+          const essential = listEssentialCertificates(nodes, settings);
+          endangered = addRevocations(current, loaded.revoked, essential).skipped;
+          const wanted = new Map(loaded.revoked);
+          for (const name of options.spareMembers ? endangered : []) {
+            const atMs = current.get(name);
+            if (atMs === undefined) wanted.delete(name);
+            else wanted.set(name, atMs);
+          }
+          if (options.replaceRevocations) return { ...loaded, revoked: wanted };
+          // An old file must not let a name in again that was revoked since.
+          return { ...loaded, revoked: addRevocations(current, wanted, new Map()).revoked };
+        },
+      }).finally(() =>
+        (options.spareMembers ? warnOfSkippedRevocations : warnOfLockouts)(endangered),
+      );
+    });
+}
+
+function collect(prefix: string, earlier: readonly string[] = []): string[] {
+  return [...earlier, prefix];
+}
+
+function prefixList(prefixes: readonly string[]): string {
+  return prefixes.map((prefix) => JSON.stringify(prefix)).join(' ') || '-';
+}

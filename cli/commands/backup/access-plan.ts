@@ -1,0 +1,43 @@
+import { isDeepStrictEqual } from 'node:util';
+import type { AccessRecord } from '../../../src/core/access/access-record.js';
+import { addRevocations } from '../../admin/access/lockouts.js';
+
+export interface AccessPlan {
+  /** The access record after the restore. */
+  readonly record: AccessRecord;
+  readonly addedRoles: readonly string[];
+  readonly addedRevocations: readonly string[];
+  /** Roles that the cluster defines differently. They keep the cluster's rules. */
+  readonly conflictingRoles: readonly string[];
+  /** Revocations that would reject a certificate in `issuedAtMs`. */
+  readonly skippedRevocations: readonly string[];
+}
+
+/**
+ * Adds a saved access record to the current one, without changing a role or lifting a revocation.
+ * `issuedAtMs` has the certificates that must stay valid, by name.
+ */
+export function planAccess(
+  current: AccessRecord,
+  saved: AccessRecord,
+  issuedAtMs: ReadonlyMap<string, number>,
+): AccessPlan {
+  const roles = new Map(current.roles);
+  const addedRoles: string[] = [];
+  const conflictingRoles: string[] = [];
+  for (const [name, rules] of saved.roles) {
+    if (!roles.has(name)) {
+      roles.set(name, rules);
+      addedRoles.push(name);
+    } else if (!isDeepStrictEqual(roles.get(name), rules)) conflictingRoles.push(name);
+  }
+
+  const { revoked, added, skipped } = addRevocations(current.revoked, saved.revoked, issuedAtMs);
+  return {
+    record: { roles, revoked },
+    addedRoles,
+    addedRevocations: added,
+    conflictingRoles,
+    skippedRevocations: skipped,
+  };
+}

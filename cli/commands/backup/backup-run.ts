@@ -1,0 +1,151 @@
+import type { Snapshot } from '../../../src/client/snapshots/snapshot.js';
+import { KvError } from '../../../src/core/errors.js';
+import { refusal } from '../../output/failure.js';
+import { BackupFile } from './backup-file.js';
+import {
+  backupNames,
+  checkOrigin,
+  isSameOrigin,
+  openChain,
+  secondOf,
+  unlessDamaged,
+  type Origin,
+} from './chain.js';
+import { ABANDONED, fileNameOf, isDamage, type Header } from './file-format.js';
+import type { Append, Folder } from './folder.js';
+import { markedLatest, markLatest } from './gaps.js';
+import { headerOf, writeSnapshot, type Counts, type Writing } from './write-snapshot.js';
+
+/** Snapshots that one backup may lose. A rolling restart costs one for every second node. */
+const MAX_LOST = 20;
+const PART_NAME = /^\d{8}T\d{6}Z-(?:full|changes)\.jsonl\.gz\.\d+\.part$/;
+
+export interface BackupJob extends Pick<
+  Writing,
+  'origin' | 'onKeys' | 'fetchAccess' | 'pieceCharacters'
+> {
+  readonly folder: Folder;
+  /** The most files of a chain. */
+  readonly fullEvery: number;
+  readonly hold: () => Promise<Snapshot>;
+  readonly note: (line: string) => void;
+}
+
+export type Source = Omit<BackupJob, 'folder' | 'fullEvery'>;
+
+export interface Saved extends Counts {
+  readonly name: string;
+  readonly header: Header;
+}
+
+/** Adds one file to the folder. A damaged chain must not stop backups, so a new one begins. */
+export async function backUp(job: BackupJob): Promise<Saved> {
+  await checkOrigin(job.folder, job.origin);
+  try {
+    return await addFile(job);
+  } catch (error) {
+    if (!isDamage(error)) throw error;
+    job.note(`warning: ${error.message}; making a full backup`);
+    return addFile({ ...job, fullEvery: 1 });
+  }
+}
+
+/** A pipe cannot take data back. After a lost snapshot, a line declares all before it void. */
+export function backUpToPipe(source: Source, append: Append): Promise<Counts> {
+  let hasSent = false;
+  return withSnapshots(source, async (snapshot) => {
+    if (hasSent) await append(Buffer.from(ABANDONED));
+    hasSent = false;
+    return writeSnapshot({ ...source, snapshot, chain: [] }, (piece) => {
+      hasSent = true;
+      return append(piece);
+    });
+  });
+}
+
+async function addFile(job: BackupJob): Promise<Saved> {
+  const { folder, origin, fullEvery } = job;
+  const newest = (await backupNames(folder)).at(-1);
+  const marked = (await markedLatest(folder)) ?? '';
+  const previous = marked > (newest ?? '') ? marked : newest;
+  if (previous !== newest) job.note(`warning: the last backup, ${marked}, is missing`);
+  const before = newest === undefined || fullEvery === 1 ? [] : await openChain(folder, newest);
+  const chain = before.length < fullEvery ? before : [];
+  return withSnapshots(job, async (snapshot) => {
+    if (newest !== undefined && !sortsAfter(newest, snapshot.momentMs)) return undefined;
+    const part = await keepBestPart(folder, origin);
+    if (part !== undefined) job.note(`resuming from ${part.name}`);
+    return save(folder, { ...job, snapshot, chain, part, previous });
+  });
+}
+
+/** Runs `use` on a snapshot, and again on a new one if that is lost or `use` returns undefined. */
+async function withSnapshots<T extends Counts>(
+  job: Source,
+  use: (snapshot: Snapshot) => Promise<T | undefined>,
+): Promise<T> {
+  for (let lost = 0; ;) {
+    const snapshot = await job.hold();
+    let isBackedUp = false;
+    let lacksRoles = false;
+    try {
+      const result = await use(snapshot);
+      if (result === undefined) continue;
+      // A backup of one prefix must not hide that those of the whole cluster fail.
+      isBackedUp = job.origin.prefix === '';
+      lacksRoles = result.access === undefined;
+      return result;
+    } catch (error) {
+      if (!(error instanceof KvError && error.code === 'STALE')) throw error;
+      if (++lost > MAX_LOST) {
+        throw new KvError('STALE', error.message, {
+          advice:
+            'See `kvctl cluster status` for nodes that restart or have damaged records. Then run the command again.',
+        });
+      }
+      job.note(`${error.message}; continuing with a new snapshot`);
+    } finally {
+      await snapshot.letGo({ isBackedUp, lacksRoles });
+    }
+  }
+}
+
+/**
+ * Whether a backup of this moment gets a name that sorts after `newest`. Names have whole seconds.
+ * Throws for an earlier moment, because restores would not find the newest backup.
+ */
+function sortsAfter(newest: string, momentMs: number): boolean {
+  if (momentMs >= secondOf(newest)) return momentMs >= secondOf(newest) + 1_000;
+  throw refusal(
+    'CLOCK_DRIFT',
+    `${newest} is from a later time than the cluster's clocks show`,
+    'Check them with kvctl clock. If they are right, move that file away.',
+  );
+}
+
+async function save(folder: Folder, writing: Writing): Promise<Saved> {
+  const header = headerOf(writing);
+  const name = fileNameOf(header);
+  const part = `${name}.${writing.snapshot.momentMs % 1_000}.part`;
+  const counts = await folder.write(part, (append) => writeSnapshot(writing, append));
+  await (await BackupFile.open(part, () => folder.read(part))).verify();
+  await folder.rename(part, name);
+  await markLatest(folder, name);
+  if (writing.part !== undefined) await folder.remove(writing.part.name);
+  return { name, header, ...counts };
+}
+
+/** Returns the largest usable file that interrupted backups have left, and removes the others. */
+async function keepBestPart(folder: Folder, origin: Origin): Promise<BackupFile | undefined> {
+  const names = (await folder.names()).filter((name) => PART_NAME.test(name));
+  const parts = await Promise.all(
+    names.map(async (name) => ({ name, bytes: await folder.bytesOf(name) })),
+  );
+  let best: BackupFile | undefined;
+  for (const { name } of parts.sort((a, b) => b.bytes - a.bytes)) {
+    const file = await BackupFile.open(name, () => folder.read(name)).catch(unlessDamaged);
+    if (best === undefined && file !== undefined && isSameOrigin(file.header, origin)) best = file;
+    else await folder.remove(name);
+  }
+  return best;
+}

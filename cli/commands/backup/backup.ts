@@ -1,0 +1,202 @@
+import { mkdir } from 'node:fs/promises';
+import { join } from 'node:path';
+import { Option, type Command } from 'commander';
+import { idsOf } from '../../../src/core/members/member-list.js';
+import { EXIT, usageError } from '../../output/failure.js';
+import { KvCommand } from '../../options/kv-command.js';
+import { bytesToJson } from '../../output/byte-text.js';
+import { formatBytes, formatCount, formatDuration, formatItems } from '../../output/format.js';
+import { isoTime } from '../../output/entry-view.js';
+import { describeCluster, withMembers } from '../../admin/node-reports.js';
+import { note, printView, writeData, type OutputFormat } from '../../output/output.js';
+import { Progress } from '../../output/progress.js';
+import {
+  durationArgument,
+  keyArgument,
+  keyHexOption,
+  outputOf,
+  settingsOf,
+  type Settings,
+} from '../../options/settings.js';
+import { backUp, backUpToPipe, type Saved, type Source } from './backup-run.js';
+import { removeOldChains } from './chain.js';
+import { diskFolder } from './folder.js';
+import { checkLatest } from './inspect.js';
+import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
+import { BackupPace } from './pace.js';
+import { retry } from './retry.js';
+import { hashCaKeys } from './revocation-scope.js';
+import { fetchAccess, formatAccessCounts } from './saved-access.js';
+
+interface BackupOptions {
+  readonly prefix?: string;
+  readonly keyHex?: true;
+  readonly full?: true;
+  readonly fullEvery?: number;
+  readonly keep?: number;
+  readonly fast?: true;
+  readonly giveUp: number;
+  readonly checkLatest?: number;
+}
+
+/** All files of a chain are read at once, so their number must be bounded. */
+const DEFAULT_FULL_EVERY = 30;
+const MAX_FULL_EVERY = 200;
+
+export function backupCommand(): Command {
+  return new KvCommand('backup', 'take a consistent backup of a running cluster')
+    .argument('<folder>', 'backup folder, or - to write a full backup to standard output')
+    .option('--prefix <prefix>', 'back up only keys with this prefix')
+    .addOption(keyHexOption())
+    .option('--full', 'take a full backup, starting a new chain')
+    .count(
+      '--full-every <count>',
+      `make every Nth backup a full backup (default: ${DEFAULT_FULL_EVERY})`,
+      1,
+      MAX_FULL_EVERY,
+    )
+    .count(
+      '--keep <count>',
+      'keep this many intact full backups and their incremental backups; delete older ones',
+      1,
+      100_000,
+    )
+    .option(
+      '--fast',
+      'run at full speed, instead of pausing half of the time while the cluster is busy',
+    )
+    .addOption(giveUpOption())
+    .addOption(
+      new Option(
+        '--check-latest <age>',
+        'only check the latest backup; exit with 1 if it is older than this or damaged',
+      )
+        .argParser(durationArgument)
+        .conflicts(['prefix', 'full', 'fullEvery', 'keep', 'fast']),
+    )
+    .details(
+      `
+The first backup in a folder is a full backup, and later ones are incremental. An unfinished file
+has the suffix .part. To resume an interrupted backup, run the same command again.
+
+With TLS, a backup requires the reader role. It includes roles and revocations unless you pass
+--prefix.
+
+Examples:
+  kvctl backup /backups --full-every 7 --keep 4
+  kvctl backup /backups --check-latest 26h
+  kvctl backup - --prefix user/ | gzip > users.jsonl.gz`,
+    )
+    .action(runBackup);
+}
+
+async function runBackup(path: string, options: BackupOptions, command: Command): Promise<void> {
+  if (path === '-' && (options.keep ?? options.fullEvery ?? options.checkLatest) !== undefined) {
+    throw usageError('--keep, --full-every and --check-latest need a folder');
+  }
+  const folder = diskFolder(path);
+  if (options.checkLatest !== undefined)
+    return checkLatest(outputOf(command), folder, options.checkLatest);
+  const settings = settingsOf(command);
+  return withLongRun(settings, async (run) => {
+    const progress = new Progress({ verb: 'backed up', items: 'keys' });
+    const ended = new AbortController();
+    let saved: Saved;
+    try {
+      const ids = options.fast ? [] : idsOf(run.kv.cluster().members);
+      const pace = new BackupPace(ids.length, run.connection, ended.signal);
+      const followLoad = async () =>
+        withMembers(settings, await describeCluster(settings), ids, (_, node) => pace.follow(node));
+      // If the nodes cannot be asked, the backup rests.
+      if (!options.fast) followLoad().catch(() => {});
+      const source = sourceOf(run, options, settings, progress, pace);
+      if (path === '-') return await toPipe(source);
+      await mkdir(path, { recursive: true, mode: 0o700 });
+      const fullEvery = options.full ? 1 : (options.fullEvery ?? DEFAULT_FULL_EVERY);
+      saved = await backUp({ ...source, folder, fullEvery });
+    } finally {
+      ended.abort();
+      progress.stop();
+    }
+    const removed =
+      options.keep === undefined ? [] : await removeOldChains(folder, options.keep, note);
+    for (const name of removed) note(`removed ${name}`);
+    return printSaved(outputOf(command), path, saved, removed);
+  });
+}
+
+function sourceOf(
+  { kv, connection, signal, time }: LongRun,
+  options: BackupOptions,
+  settings: Settings,
+  progress: Progress,
+  pace: BackupPace,
+): Source {
+  const { name: cluster, identity } = kv.cluster();
+  const prefix = bytesToJson(keyArgument(options.prefix ?? '', options.keyHex));
+  return {
+    origin: { cluster, identity, prefix },
+    note: (line) => progress.note(line),
+    async fetchAccess() {
+      if (settings.identity === undefined || prefix !== '') return undefined;
+      const access = await retry({ time, giveUpMs: options.giveUp }, () =>
+        fetchAccess(kv, (line) => progress.note(line)),
+      );
+      if (access !== undefined)
+        progress.note(`saving ${formatAccessCounts(access.roles.size, access.revoked.size)}`);
+      return access && { ...access, cas: hashCaKeys(settings.identity.identity) };
+    },
+    async hold() {
+      const { holdSnapshot } = await import('../../../src/client/snapshots/snapshot.js');
+      const snapshot = await holdSnapshot(connection, {
+        timeoutMs: settings.timeoutMs,
+        giveUpMs: options.giveUp,
+        signal,
+        mayReadAhead: () => pace.isClusterIdle,
+        onTrouble: ({ message }) => progress.note(`${message}; trying again`),
+      });
+      const { holders, momentMs } = snapshot;
+      const who = holders.join(', ').replace(/, (?=[^,]*$)/, ' and ');
+      progress.note(
+        `${who} ${holders.length === 1 ? 'holds' : 'hold'} a snapshot taken at ${isoTime(momentMs)}`,
+      );
+      return snapshot;
+    },
+    async onKeys(keys) {
+      signal.throwIfAborted();
+      progress.update(keys);
+      await pace.rest();
+    },
+  };
+}
+
+async function toPipe(source: Source): Promise<void> {
+  // Other commands take a closed pipe for a success. A backup would be cut off.
+  process.stdout.prependListener('error', ({ message }: Error) => {
+    note(`error: the backup is not complete: ${message}`);
+    process.exit(EXIT.error);
+  });
+  const { keys } = await backUpToPipe(source, writeData);
+  source.note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now())}`);
+}
+
+async function printSaved(
+  format: OutputFormat,
+  path: string,
+  saved: Saved,
+  removed: readonly string[],
+): Promise<void> {
+  const { name, header, keys, changed, deleted } = saved;
+  const { kind, at } = header;
+  const file = join(path, name);
+  const bytes = await diskFolder(path).bytesOf(name);
+  const durationMs = Math.round(performance.now());
+  const what =
+    kind === 'full'
+      ? `${formatItems(keys, 'key')},`
+      : `${formatItems(changed, 'key')} changed, ${formatCount(deleted)} deleted, of ${formatCount(keys)};`;
+  const text = `${file}  ${what} ${formatBytes(bytes)} in ${formatDuration(durationMs)}`;
+  const hasAccess = saved.access !== undefined;
+  const view = { file, kind, at, keys, changed, deleted, bytes, durationMs, removed, hasAccess };
+  await printView(format, view, `${text}\n`);
+}

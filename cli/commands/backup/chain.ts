@@ -1,0 +1,146 @@
+import { CommandFailure, refusal } from '../../output/failure.js';
+import { BackupFile } from './backup-file.js';
+import { damaged, fileNameOf, isDamage, StateHash, type Header, type Line } from './file-format.js';
+import type { Folder } from './folder.js';
+import { overlay, type Sorted } from './key-merge.js';
+
+/** A full backup, and the increments that follow it. */
+export type Chain = readonly BackupFile[];
+
+/** The cluster and the prefix that a backup holds. All files of a folder have the same. */
+export type Origin = Pick<Header, 'cluster' | 'identity' | 'prefix'>;
+
+const FILE_NAME = /^(\d{4})(\d\d)(\d\dT\d\d)(\d\d)(\d\dZ)-(?:full|changes)\.jsonl\.gz$/;
+
+/** The names of the complete files, oldest first. */
+export async function backupNames(folder: Folder): Promise<string[]> {
+  return (await folder.names()).filter((name) => FILE_NAME.test(name)).sort();
+}
+
+/** The time in a file's name, which is its moment rounded down to a second. */
+export function secondOf(name: string): number {
+  return Date.parse(name.replace(FILE_NAME, '$1-$2-$3:$4:$5'));
+}
+
+export async function openFile(folder: Folder, name: string): Promise<BackupFile> {
+  const file = await BackupFile.open(name, () => folder.read(name));
+  const own = fileNameOf(file.header);
+  if (own !== name) throw damaged(name, `has the contents of ${own}`);
+  return file;
+}
+
+/** The chain that ends with this file. Only first lines are read. */
+export async function openChain(folder: Folder, last: string): Promise<Chain> {
+  const names = await backupNames(folder);
+  const chain: BackupFile[] = [];
+  for (let name = last; ;) {
+    const file = await openFile(folder, name);
+    chain.unshift(file);
+    const { after } = file.header;
+    if (after === undefined) return chain;
+    if (after >= name || !names.includes(after))
+      throw damaged(after, `is missing, and ${name} builds on it`);
+    name = after;
+  }
+}
+
+/** The keys of the last snapshot of a chain. Throws at the end unless they match its hash. */
+export async function* readChain(chain: Chain): AsyncGenerator<Line[]> {
+  const last = chain.at(-1);
+  if (last === undefined) return;
+  const state = new StateHash();
+  // Increments are merged first, so the keys of the full backup pass one merge only.
+  const merged = chain
+    .map((file): Sorted<Line> => file.lines())
+    .reduceRight((newer, older) => overlay(older, newer));
+  for await (const lines of merged) {
+    const present = lines.filter(({ value }) => value !== undefined);
+    state.add(present);
+    yield present;
+  }
+  if (state.keys !== last.summary?.keys || state.end() !== last.summary.state) {
+    throw damaged(
+      last.name,
+      'does not add up to its snapshot: a file is changed, or of another chain',
+    );
+  }
+}
+
+export function isSameOrigin(a: Origin, b: Origin): boolean {
+  // A cluster has no identity until its members have agreed on one.
+  const mayBeSame = a.identity === b.identity || a.identity === '' || b.identity === '';
+  return (
+    mayBeSame && a.cluster === b.cluster && JSON.stringify(a.prefix) === JSON.stringify(b.prefix)
+  );
+}
+
+/** For `catch`, where a damaged file can be skipped. Other errors are thrown on. */
+export function unlessDamaged(error: unknown): undefined {
+  if (!(error instanceof CommandFailure)) throw error;
+}
+
+/**
+ * Refuses a folder with backups of another origin. Otherwise a restore could take the wrong one,
+ * and backups of a new, empty cluster could push out those that should fill it.
+ */
+export async function checkOrigin(folder: Folder, origin: Origin): Promise<void> {
+  for (const name of await backupNames(folder)) {
+    const file = await openFile(folder, name).catch(unlessDamaged);
+    if (file === undefined || isSameOrigin(file.header, origin)) continue;
+    const message = `${name} is a backup of ${describe(file.header)}, not of ${describe(origin)}`;
+    const advice = 'Give each cluster and each prefix a folder of its own.';
+    throw refusal('OTHER_BACKUPS', message, advice);
+  }
+}
+
+function describe({ cluster, identity, prefix }: Origin): string {
+  const keys = prefix === '' ? 'all keys' : `the prefix ${JSON.stringify(prefix)}`;
+  return `${keys} of cluster ${cluster} (${identity.slice(0, 8)})`;
+}
+
+/** The first file of the oldest chain to keep. Undefined if there is no older one to remove. */
+async function firstToKeep(
+  folder: Folder,
+  keep: number,
+  note?: (line: string) => void,
+): Promise<string | undefined> {
+  const names = await backupNames(folder);
+  const starts = names.flatMap((name, at) => (at > 0 && name.includes('-full.') ? at : []));
+  for (let left = keep; starts.length >= left;) {
+    const own = names.splice(starts.pop() as number);
+    try {
+      const lines = readChain(await openChain(folder, own.at(-1) as string));
+      while ((await lines.next()).done !== true);
+      if (--left === 0) return own[0];
+    } catch (error) {
+      if (!isDamage(error)) throw error;
+      note?.(`warning: ${error.message}; its chain does not count for --keep`);
+    }
+  }
+  return undefined;
+}
+
+/**
+ * Removes what is older than the last `keep` intact chains, newest file first: a crash leaves
+ * shorter chains.
+ */
+export async function removeOldChains(
+  folder: Folder,
+  keep: number,
+  note?: (line: string) => void,
+): Promise<string[]> {
+  const first = await firstToKeep(folder, keep, note);
+  const names = await backupNames(folder);
+  const needed = new Set<string | undefined>();
+  const removed: string[] = [];
+  for (const name of names.reverse()) {
+    // If two backups ran at once, an increment may build on a file before the last full one.
+    if (first === undefined || name >= first || needed.has(name)) {
+      needed.add((await openFile(folder, name).catch(unlessDamaged))?.header.after);
+    } else {
+      await folder.remove(name);
+      removed.push(name);
+    }
+  }
+  return removed;
+}

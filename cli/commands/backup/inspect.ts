@@ -1,0 +1,157 @@
+import { refusal } from '../../output/failure.js';
+import { formatBytes, formatCount, formatDuration, formatItems } from '../../output/format.js';
+import { isoTime } from '../../output/entry-view.js';
+import {
+  figure,
+  note,
+  printRows,
+  printView,
+  type Column,
+  type OutputFormat,
+} from '../../output/output.js';
+import { Progress } from '../../output/progress.js';
+import type { BackupFile } from './backup-file.js';
+import {
+  backupNames,
+  checkOrigin,
+  openChain,
+  openFile,
+  readChain,
+  secondOf,
+  type Chain,
+} from './chain.js';
+import type { Folder } from './folder.js';
+import { checkNoneLostAfter } from './gaps.js';
+
+/** The chain of the last snapshot up to this time. */
+export async function chainAt(folder: Folder, atMs = Infinity): Promise<Chain> {
+  for (const name of (await backupNames(folder)).reverse()) {
+    if (secondOf(name) > atMs) continue;
+    const { momentMs, header } = await openFile(folder, name);
+    if (momentMs > atMs) continue;
+    await checkOrigin(folder, header);
+    await checkNoneLostAfter(folder, name, atMs);
+    return openChain(folder, name);
+  }
+  const until = atMs === Infinity ? '' : ` up to ${isoTime(atMs)}`;
+  throw refusal('NO_BACKUP', `the folder has no complete backup${until}`);
+}
+
+/** Reads a chain as a restore does, and returns the number of its keys. */
+export async function checkChain(chain: Chain): Promise<number> {
+  using progress = new Progress({ verb: 'checked', items: 'keys' });
+  let keys = 0;
+  for await (const { length } of readChain(chain)) progress.update((keys += length));
+  return keys;
+}
+
+/** Checks these chains and orphans. The last chain is the one that a restore would use. */
+export async function printCheck(
+  format: OutputFormat,
+  chains: readonly Chain[],
+  orphans: readonly BackupFile[] = [],
+): Promise<void> {
+  let keys = 0;
+  for (const chain of chains) keys = await checkChain(chain);
+  for (const file of orphans) await file.verify();
+  if (orphans.length > 0) {
+    note(
+      `${formatItems(orphans.length, 'old increment')} cannot be restored without an older file that is gone, as after a lifecycle rule. The last is ${orphans.at(-1)?.name}.`,
+    );
+  }
+  const files = chains.flat();
+  const { at } = (files.at(-1) as BackupFile).header;
+  const text = `${formatItems(files.length, 'file')} intact; the snapshot of ${at} has ${formatItems(keys, 'key')}`;
+  const view = { at, keys, files: namesOf(files), orphans: namesOf(orphans) };
+  await printView(format, view, `${text}\n`);
+}
+
+function namesOf(files: readonly BackupFile[]): string[] {
+  return files.map(({ name }) => name);
+}
+
+/** Chains that together have every file but the orphans, oldest first. */
+export async function allChains(
+  folder: Folder,
+): Promise<{ chains: Chain[]; orphans: BackupFile[] }> {
+  const chains = [await chainAt(folder)];
+  const orphans = await findOrphans(folder);
+  for (const name of (await backupNames(folder)).reverse()) {
+    if (![...chains.flat(), ...orphans].some((file) => file.name === name))
+      chains.unshift(await openChain(folder, name));
+  }
+  return { chains, orphans };
+}
+
+/**
+ * Returns the increments that depend on a missing file that is older than all others. That is no
+ * damage: a bucket's lifecycle rule removes the oldest files first, so a chain loses its base.
+ */
+async function findOrphans(folder: Folder): Promise<BackupFile[]> {
+  const names = await backupNames(folder);
+  const [oldest = ''] = names;
+  const orphans = new Map<string, BackupFile>();
+  for (const name of names) {
+    const file = await openFile(folder, name);
+    const { after } = file.header;
+    if (after !== undefined && (after < oldest || orphans.has(after))) orphans.set(name, file);
+  }
+  return [...orphans.values()];
+}
+
+export async function checkLatest(
+  format: OutputFormat,
+  folder: Folder,
+  withinMs: number,
+): Promise<void> {
+  const chain = await chainAt(folder);
+  const { name, momentMs } = chain.at(-1) as BackupFile;
+  const ageMs = Date.now() - momentMs;
+  if (Math.abs(ageMs) > withinMs) {
+    const age = `${formatDuration(Math.abs(ageMs))} ${ageMs > 0 ? 'old' : 'ahead of this clock'}`;
+    const advice = 'Look at the log of the job that makes backups.';
+    throw refusal('BACKUP_TOO_OLD', `the newest backup, ${name}, is ${age}`, advice);
+  }
+  await printCheck(format, [chain]);
+}
+
+interface Listed {
+  readonly file: string;
+  readonly bytes: number;
+  readonly at?: string;
+  readonly kind: string;
+  readonly keys?: number;
+}
+
+const COLUMNS: readonly Column<Listed>[] = [
+  { title: 'TIME', cell: ({ at }) => at ?? '-' },
+  { title: 'KIND', cell: ({ kind }) => kind },
+  figure('KEYS', ({ keys }) => (keys === undefined ? '-' : formatCount(keys))),
+  figure('SIZE', ({ bytes }) => formatBytes(bytes)),
+  { title: 'FILE', cell: ({ file }) => file },
+];
+
+/** Lists damaged files too, and then throws for the first one. */
+export async function printList(format: OutputFormat, folder: Folder): Promise<void> {
+  const names = await backupNames(folder);
+  const progress = new Progress({ verb: 'read', items: 'files', total: names.length });
+  const rows: Listed[] = [];
+  let failure: unknown;
+  for (const name of names) {
+    const row = { file: name, bytes: await folder.bytesOf(name) };
+    try {
+      const file = await openFile(folder, name);
+      const { at, kind } = file.header;
+      rows.push({ at, kind, keys: (await file.verify()).keys, ...row });
+    } catch (error) {
+      failure ??= error;
+      rows.push({ kind: 'unreadable', ...row });
+    }
+    progress.update(rows.length);
+  }
+  progress.stop();
+  await printRows(format, COLUMNS, rows);
+  if (failure !== undefined) throw failure;
+  const newest = names.at(-1);
+  if (newest !== undefined) await checkNoneLostAfter(folder, newest, Infinity);
+}

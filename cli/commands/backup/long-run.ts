@@ -1,0 +1,46 @@
+import type { Connection } from '../../../src/client/connection.js';
+import type { Kv } from '../../../src/index.js';
+import { withKv } from '../../options/connection.js';
+import { usageError } from '../../output/failure.js';
+import { interrupted, interruption } from '../../process/interruption.js';
+import { durationOption, type Settings } from '../../options/settings.js';
+
+export interface LongRun {
+  readonly kv: Kv<Uint8Array>;
+  readonly connection: Connection;
+  /** Fires at the first SIGINT or SIGTERM. A second one ends the process. */
+  readonly signal: AbortSignal;
+  /** The clocks of the connection. A pause rejects when the signal fires. */
+  readonly time: { nowMs(): number; wallMs(): number; pause(ms: number): Promise<void> };
+}
+
+export const giveUpOption = () =>
+  durationOption(
+    '--give-up',
+    'stop retrying after the cluster has been failing for this long',
+    '2m',
+  );
+
+/** Connects, and runs a backup or a restore. */
+export async function withLongRun(
+  settings: Settings,
+  use: (run: LongRun) => Promise<void>,
+): Promise<void> {
+  if ((settings.consistency ?? 'QUORUM') !== 'QUORUM') {
+    throw usageError('--consistency: backups and restores always use QUORUM');
+  }
+  const { connectionOf } = await import('../../../src/client/connect-through.js');
+  await withKv(settings, async (kv) => {
+    using stopped = interruption('once', (name) =>
+      interrupted(`${name}: stopped`, 'Run the same command again to finish.'),
+    );
+    const { signal } = stopped;
+    const connection = connectionOf(kv);
+    const time: LongRun['time'] = {
+      nowMs: () => connection.nowMs(),
+      wallMs: () => connection.wallMs(),
+      pause: (ms) => connection.pause(ms, signal).then(() => signal.throwIfAborted()),
+    };
+    await use({ kv, connection, signal, time });
+  });
+}

@@ -1,0 +1,61 @@
+import { CommandFailure, EXIT } from '../../output/failure.js';
+import { formatItems } from '../../output/format.js';
+import { shown } from './key-merge.js';
+
+/** How other keys came into the range of a restore. */
+const CAUSES = {
+  otherPlace: 'The place that --to names is not empty.',
+  otherCluster:
+    'This is not the cluster that was backed up. If it was re-created, applications have written to it before their data was restored.',
+  later: 'These keys were written after the backup.',
+};
+
+/** A count of keys, and the first of them as an example. */
+export class SomeKeys {
+  count = 0;
+  #first = '';
+
+  add(name: string): void {
+    if (this.count++ === 0) this.#first = name;
+  }
+
+  /** For people: `1 key ("a")`, `2 keys (such as "a")`. */
+  get text(): string {
+    const example = `${this.count > 1 ? 'such as ' : ''}${shown(this.#first)}`;
+    return `${formatItems(this.count, 'key')} (${example})`;
+  }
+}
+
+/** What the cluster has in the range of a restore, and the backup has not. */
+export class OtherData {
+  /** Keys that the backup has with another value or expiry. */
+  readonly differing = new SomeKeys();
+  /** Keys that the backup lacks. */
+  readonly extra = new SomeKeys();
+
+  get count(): number {
+    return this.differing.count + this.extra.count;
+  }
+
+  /** Says how the keys came there, and what each way to go on would lose. */
+  refusal(cause: keyof typeof CAUSES): CommandFailure {
+    const { differing, extra } = this;
+    const replaces = [
+      ...(differing.count > 0 ? [`sets back ${differing.text}`] : []),
+      ...(extra.count > 0 ? [`deletes ${extra.text}`] : []),
+    ];
+    const keeps =
+      differing.count > 0
+        ? `does not restore ${differing.text}: a counter that began again stays too low`
+        : 'loses nothing, but also brings back keys that were deleted on purpose';
+    const advice = [
+      `Nothing was written. ${CAUSES[cause]}`,
+      'Stop the applications that write them, and choose an option. Add --dry-run to preview its changes.',
+      `  --replace    ${replaces.join(', and ')}. What they hold now is lost, unless kvctl export saves it first.`,
+      `  --missing    keeps what is there, and ${keeps}.`,
+      '  --to PREFIX  puts the backup beside them, to compare and merge by hand.',
+    ];
+    const message = `the cluster has ${formatItems(this.count, 'key')} that the backup lacks or has with another value`;
+    return new CommandFailure(EXIT.conflict, 'OTHER_DATA', message, advice.join('\n  '));
+  }
+}

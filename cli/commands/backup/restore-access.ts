@@ -1,0 +1,164 @@
+import { ACCESS_KEY, type AccessRecord } from '../../../src/core/access/access-record.js';
+import { BUILT_IN_ROLES } from '../../../src/core/access/grant.js';
+import { KvError } from '../../../src/core/errors.js';
+import {
+  reportNodesWithRoles,
+  storeAccess,
+  storedAccess,
+  untilInForce,
+} from '../../admin/access/change-access.js';
+import {
+  listEssentialCertificates,
+  warnOfSkippedRevocations,
+} from '../../admin/access/lockouts.js';
+import { note } from '../../output/output.js';
+import type { Settings } from '../../options/settings.js';
+import { planAccess, type AccessPlan } from './access-plan.js';
+import type { BackupFile } from './backup-file.js';
+import type { SavedAccess } from './file-format.js';
+import type { RestoreJob } from './restore-run.js';
+import { retry } from './retry.js';
+import { dropForeignRevocations, formatNames } from './revocation-scope.js';
+import { findSavedAccess, formatAccessCounts } from './saved-access.js';
+
+/** What a restore did with the roles and revocations. These are fields of its JSON output. */
+export interface AccessResult {
+  readonly access: 'restored' | 'partial' | 'skipped' | 'not-in-backup' | 'not-permitted';
+  readonly revocations: {
+    readonly added: readonly string[];
+    /** Those that could lock out a member or this command. */
+    readonly skipped: readonly string[];
+    /** Those for certificates that this cluster does not accept anyway. */
+    readonly foreign: readonly string[];
+  };
+}
+
+export function withoutRevocations(access: AccessResult['access']): AccessResult {
+  return { access, revocations: { added: [], skipped: [], foreign: [] } };
+}
+
+const LOAD_COMMAND =
+  'kvctl restore BACKUP --print-roles --identity ADMIN | kvctl role load - --spare-members --identity ADMIN';
+
+/**
+ * Adds the backup's roles and revocations to the cluster, and reports what it did. It runs before
+ * any key is written, so that a revoked certificate cannot read the restored data.
+ */
+export async function restoreAccess(
+  job: RestoreJob,
+  settings: Settings,
+  isDryRun: boolean,
+): Promise<AccessResult> {
+  const saved = await findSavedAccess(job.chain, job.folder, note);
+  if (saved === undefined) {
+    if (settings.identity !== undefined) {
+      note(
+        'warning: this backup has no roles and revocations, so a new cluster accepts revoked certificates and lacks custom roles. Set them with kvctl role load FILE, which replaces all custom roles.',
+      );
+    }
+    return withoutRevocations('not-in-backup');
+  }
+  const { cluster } = (job.chain.at(-1) as BackupFile).header;
+  const target = settings.identity?.identity;
+  const { access, foreign } = dropForeignRevocations(saved, cluster, target, note);
+  const result = await applyIfPermitted(job, settings, access, isDryRun);
+  return { ...result, revocations: { ...result.revocations, foreign } };
+}
+
+async function applyIfPermitted(
+  job: RestoreJob,
+  settings: Settings,
+  saved: SavedAccess,
+  isDryRun: boolean,
+): Promise<AccessResult> {
+  if (saved.roles.size + saved.revoked.size === 0) return withoutRevocations('restored');
+  const counts = formatAccessCounts(saved.roles.size, saved.revoked.size);
+  try {
+    return await retry(job, () => applyAccess(job, settings, saved, isDryRun));
+  } catch (error) {
+    if (isNotPermitted(error)) {
+      note(`warning: the backup's ${counts} are not restored: ${error.message}`);
+      const risk = saved.revoked.size > 0 ? 'accepts revoked certificates' : 'lacks these roles';
+      note(`A new cluster ${risk} until an admin runs: ${LOAD_COMMAND}`);
+      note(
+        'That replaces all roles. If the cluster has custom roles, the admin runs `kvctl restore BACKUP` instead, which only adds.',
+      );
+      return withoutRevocations('not-permitted');
+    }
+    note(`Restoring ${counts} failed, so no key was written. --no-roles restores only the keys.`);
+    throw error;
+  }
+}
+
+export function mayRestoreAccess({ identity }: Settings): boolean {
+  return BUILT_IN_ROLES.get(identity?.identity.holder.role ?? '')?.isAdmin === true;
+}
+
+function isNotPermitted(error: unknown): error is KvError {
+  return error instanceof KvError && ['FORBIDDEN', 'NOT_SUPPORTED'].includes(error.code);
+}
+
+async function applyAccess(
+  { kv, chain }: RestoreJob,
+  settings: Settings,
+  saved: SavedAccess,
+  isDryRun: boolean,
+): Promise<AccessResult> {
+  const current = await kv.get(ACCESS_KEY);
+  const { identity } = (chain.at(-1) as BackupFile).header;
+  // The original cluster has the newer record. A role that it lacks was deleted on purpose.
+  if (current !== undefined && identity !== '' && identity === kv.cluster().identity) {
+    note('this is the cluster that was backed up, so it keeps its current roles and revocations');
+    return withoutRevocations('skipped');
+  }
+
+  const { nodes, wallMs } = await reportNodesWithRoles(settings);
+  const issuedAtMs = listEssentialCertificates(nodes, settings);
+  let plan = planAccess(storedAccess(current), saved, issuedAtMs);
+  if (plan.addedRoles.length + plan.addedRevocations.length === 0)
+    return reportPlan(plan, saved, isDryRun);
+  // The nodes check this too, but a dry run sends them no write.
+  if (!mayRestoreAccess(settings)) throw new KvError('FORBIDDEN', 'that needs the role admin');
+  if (isDryRun) return reportPlan(plan, saved, isDryRun);
+
+  const change = {
+    edit(stored: Uint8Array | undefined): AccessRecord {
+      plan = planAccess(storedAccess(stored), saved, issuedAtMs);
+      return plan.record;
+    },
+  };
+  const { version } = await storeAccess(kv, change, { nodes, wallMs });
+  await Promise.all(
+    nodes.map(async (node) => {
+      const reason = await untilInForce(node, version, settings, change);
+      if (reason !== undefined)
+        note(`warning: ${node.id} may not enforce the roles and revocations yet: ${reason}`);
+    }),
+  );
+  return reportPlan(plan, saved, isDryRun);
+}
+
+function reportPlan(plan: AccessPlan, saved: SavedAccess, isDryRun: boolean): AccessResult {
+  const { addedRoles, addedRevocations, conflictingRoles, skippedRevocations } = plan;
+  const counts = formatAccessCounts(addedRoles.length, addedRevocations.length);
+  if (addedRoles.length + addedRevocations.length === 0) note('no role or revocation to add');
+  else note(`${isDryRun ? 'would restore' : 'restored'} ${counts}`);
+  if (addedRevocations.length > 0) {
+    note(`${isDryRun ? 'would revoke' : 'revoked'}: ${formatNames(addedRevocations)}`);
+    if (saved.cas === undefined) {
+      note(
+        'warning: this backup does not name its CA. The cluster name is the same, so its revocations apply. If this cluster has its own CA, they also cover its certificates of those names: issue new ones afterwards, or restore with --no-roles in the first place.',
+      );
+    }
+  }
+  for (const name of conflictingRoles) {
+    note(
+      `warning: role ${name} keeps its current rules, which differ from the backup's. See those with --print-roles.`,
+    );
+  }
+  warnOfSkippedRevocations(skippedRevocations);
+  return {
+    access: conflictingRoles.length + skippedRevocations.length === 0 ? 'restored' : 'partial',
+    revocations: { added: addedRevocations, skipped: skippedRevocations, foreign: [] },
+  };
+}

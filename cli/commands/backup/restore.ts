@@ -1,0 +1,282 @@
+import { stat } from 'node:fs/promises';
+import { InvalidArgumentError, Option, type Command } from 'commander';
+import { accessToJson } from '../../../src/core/access/access-record.js';
+import { KvError } from '../../../src/core/errors.js';
+import { notFound, usageError } from '../../output/failure.js';
+import { KvCommand } from '../../options/kv-command.js';
+import { formatCount, formatDuration, formatItems } from '../../output/format.js';
+import { note, printView, writeData, type OutputFormat } from '../../output/output.js';
+import { dryRunOption, formatChanges, Preview } from '../../output/preview.js';
+import { Progress } from '../../output/progress.js';
+import {
+  keyArgument,
+  keyHexOption,
+  outputOf,
+  settingsOf,
+  type Settings,
+} from '../../options/settings.js';
+import type { BackupFile } from './backup-file.js';
+import type { Chain } from './chain.js';
+import { lineText } from './file-format.js';
+import { diskFolder, type Folder } from './folder.js';
+import { allChains, chainAt, checkChain, printCheck, printList } from './inspect.js';
+import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
+import { changesOf, checkRestore, restore, Tally, type RestoreJob } from './restore-run.js';
+import {
+  mayRestoreAccess,
+  restoreAccess,
+  withoutRevocations,
+  type AccessResult,
+} from './restore-access.js';
+import { dropForeignRevocations } from './revocation-scope.js';
+import { findSavedAccess } from './saved-access.js';
+import { select, selectedLines, selectKeys, type Selection } from './selection.js';
+import { withSingleFile } from './single-file.js';
+import { latin1Of } from '../../../src/core/bytes.js';
+
+interface RestoreOptions {
+  readonly at?: number;
+  readonly prefix?: string;
+  readonly key?: string[];
+  readonly to?: string;
+  readonly dryRun?: true;
+  readonly keyHex?: true;
+  readonly replace?: true;
+  readonly missing?: true;
+  readonly list?: true;
+  readonly check?: true;
+  readonly print?: true;
+  readonly printRoles?: true;
+  readonly roles: boolean;
+  readonly giveUp: number;
+}
+
+const MODES = ['replace', 'missing', 'list', 'check', 'print'];
+const TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(:\d\d(?:\.\d{1,3})?)?(?:Z|[+-]\d\d:\d\d)$/;
+
+const mode = (name: string, description: string, ...without: string[]): Option =>
+  new Option(`--${name}`, description).conflicts([
+    ...MODES.filter((other) => other !== name),
+    ...without,
+  ]);
+
+export function restoreCommand(): Command {
+  return new KvCommand('restore', 'restore a backup to a cluster of any size, or inspect a backup')
+    .argument('<folder>', 'backup folder, a single full backup file, or - for standard input')
+    .option(
+      '--at <time>',
+      'use the latest snapshot at or before this time (default: the newest)',
+      timeArgument,
+    )
+    .option('--prefix <prefix>', 'select only keys with this prefix')
+    .addOption(
+      new Option('--key <key>', 'select only this key (repeatable)')
+        .argParser((key, earlier?: string[]) => [...(earlier ?? []), key])
+        .conflicts('prefix'),
+    )
+    .option('--to <prefix>', 'restore under this prefix or key instead of the original one')
+    .addOption(keyHexOption())
+    .addOption(
+      mode('replace', 'overwrite keys that differ, and delete keys that are not in the backup'),
+    )
+    .addOption(mode('missing', 'restore only keys that do not exist, using compare-and-set'))
+    .addOption(dryRunOption().conflicts(['list', 'check', 'print']))
+    .addOption(mode('list', 'list the snapshots', 'at', 'prefix', 'key', 'to'))
+    .addOption(mode('check', 'read and verify the files', 'prefix', 'key', 'to'))
+    .addOption(mode('print', 'print the keys in export format'))
+    .addOption(
+      mode(
+        'print-roles',
+        'print the roles and revocations, for kvctl role load',
+        'prefix',
+        'key',
+        'to',
+        'dryRun',
+        'roles',
+      ),
+    )
+    .option('--no-roles', 'restore only keys, without roles and revocations')
+    .addOption(giveUpOption())
+    .details(
+      `
+Before you restore, stop the applications that write these keys. The backup files are verified
+before anything is written, and restored keys get new versions. If you run the command again, it
+writes only what has not been restored yet.
+
+Exits with 2 if the snapshot contains none of the selected keys or lacks a --key, and reports the
+newest snapshot that has them. Exits with 4 if the key range already holds other data, unless you
+pass --replace or --missing.
+
+A full restore to another cluster first adds the saved roles and revocations, which requires the
+admin role. It never changes an existing role or removes a revocation. It leaves out revocations
+that were made for another CA or cluster name, or that could lock out a member. With the writer
+role, only the keys are restored.
+
+--list, --check, --print and --print-roles work without a cluster. With an identity, --print-roles
+leaves out revocations that were made for another CA or cluster name.
+
+Examples:
+  kvctl restore /backups
+  kvctl restore /backups --key user/7 --replace
+  kvctl restore /backups --prefix user/ --replace --dry-run
+  kvctl restore /backups --at 2026-12-18T16:00Z --prefix user/ --to rescued/user/`,
+    )
+    .action(runRestore);
+}
+
+/** A time in whole seconds includes that second, since names of files show no more. */
+export function timeArgument(text: string): number {
+  const full = text.replace(/^(\d{4})(\d\d)(\d\dT\d\d)(\d\d)(\d\dZ)$/, '$1-$2-$3:$4:$5');
+  const [, day, seconds] = TIME.exec(full) ?? [];
+  const atMs = Date.parse(full);
+  if (day === undefined || Number.isNaN(atMs) || !new Date(day).toISOString().startsWith(day)) {
+    throw new InvalidArgumentError('Give a time with its zone, as in 2026-12-18T16:00Z.');
+  }
+  return seconds?.length === 3 ? atMs + 999 : atMs;
+}
+
+async function runRestore(path: string, options: RestoreOptions, command: Command): Promise<void> {
+  if (options.replace && (options.prefix === '' || options.to === '')) {
+    throw usageError(
+      '--replace with an empty --prefix or --to could delete keys all over the cluster',
+      'Is a variable of the shell not set? To replace all that was backed up, leave both out.',
+    );
+  }
+  if (options.key !== undefined && [...options.key, options.to].includes(''))
+    throw usageError('a key must not be empty', 'Is a variable of the shell not set?');
+  const stats = path === '-' ? undefined : await stat(path);
+  if (stats?.isDirectory() !== true) {
+    if (options.list || options.at !== undefined) throw usageError('--list and --at need a folder');
+    return withSingleFile(path, stats?.isFile() === true, (file) =>
+      useChain([file], options, command),
+    );
+  }
+  const folder = diskFolder(path);
+  if (options.list) return printList(outputOf(command), folder);
+  if (options.check && options.at === undefined) {
+    const { chains, orphans } = await allChains(folder);
+    return printCheck(outputOf(command), chains, orphans);
+  }
+  return useChain(await chainAt(folder, options.at), options, command, folder);
+}
+
+async function useChain(
+  chain: Chain,
+  options: RestoreOptions,
+  command: Command,
+  folder?: Folder,
+): Promise<void> {
+  const nameOf = (text: string) => latin1Of(keyArgument(text, options.keyHex));
+  const [prefix, to] = [options.prefix, options.to].map((text) => text && nameOf(text));
+  const keys = options.key?.map(nameOf);
+  const selection = { ...(keys ? selectKeys(chain, keys, to) : select(chain, prefix, to)), folder };
+  if (options.check) {
+    await printCheck(outputOf(command), [chain]);
+  } else if (options.printRoles) {
+    await checkChain(chain);
+    const saved = await findSavedAccess(chain, folder, note);
+    if (saved === undefined) {
+      throw notFound(
+        'this backup has no roles and revocations',
+        'They are saved since 0.6.0, by a backup with an identity and without --prefix.',
+      );
+    }
+    const { cluster } = (chain.at(-1) as BackupFile).header;
+    const target = settingsOf(command).identity?.identity;
+    const { access } = dropForeignRevocations(saved, cluster, target, note);
+    if (target === undefined && saved.revoked.size > 0)
+      note(
+        `warning: the revocations are for the certificates of cluster ${cluster}. To leave them out for a cluster with another CA, give --identity of that cluster.`,
+      );
+    await writeData(`${JSON.stringify(accessToJson(access))}\n`);
+  } else if (options.print) {
+    await checkChain(chain);
+    for await (const lines of selectedLines(selection))
+      await writeData(lines.map(lineText).join(''));
+  } else {
+    const settings = settingsOf(command);
+    await withLongRun(settings, (run) =>
+      write(run, selection, options, settings, outputOf(command)),
+    );
+  }
+}
+
+async function write(
+  { kv, time, signal }: LongRun,
+  selection: Selection,
+  options: RestoreOptions,
+  settings: Settings,
+  format: OutputFormat,
+): Promise<void> {
+  const { at, cluster, prefix } = (selection.chain.at(-1) as BackupFile).header;
+  const verb = options.dryRun ? 'would restore' : 'restoring';
+  note(`${verb} ${at} of cluster ${cluster} into cluster ${kv.cluster().name}`);
+  let progress = new Progress({ verb: 'checked', items: 'keys' });
+  const job: RestoreJob = {
+    ...selection,
+    kv,
+    others: options.replace ? 'replace' : options.missing ? 'keep' : 'refuse',
+    time,
+    giveUpMs: options.giveUp,
+    onKeys(keys) {
+      signal.throwIfAborted();
+      progress.update(keys);
+    },
+  };
+  const keys = await checkRestore(job).finally(() => progress.stop());
+  const isWholeCluster = prefix === '' && !options.prefix && !options.key && !options.to;
+  const includesAccess = isWholeCluster && options.roles;
+  const access = includesAccess
+    ? await restoreAccess(job, settings, options.dryRun === true)
+    : withoutRevocations('skipped');
+  const tally = new Tally();
+  tally.hasUncountedWrites = includesAccess && mayRestoreAccess(settings);
+  if (options.dryRun) {
+    const preview = new Preview(format);
+    for await (const changes of changesOf(job, tally)) await preview.add(changes);
+    await preview.end();
+  } else {
+    progress = new Progress({ verb: 'restored', items: 'keys', total: keys });
+    await restore(job, tally)
+      .finally(() => progress.stop())
+      .catch((error: unknown) => Promise.reject(asPartlyDone(error, tally)));
+    await printCounts(format, at, keys, tally, access);
+  }
+  if (keys === 0) note('warning: the backup has no key. Is it the right one?');
+  else if (options.missing) tellWhatIsLeft(tally, options);
+}
+
+function printCounts(
+  format: OutputFormat,
+  at: string,
+  keys: number,
+  { counts }: Tally,
+  access: AccessResult,
+) {
+  const durationMs = Math.round(performance.now());
+  const each = Object.entries(counts)
+    .filter(([result, count]) => count > 0 || result === 'written' || result === 'deleted')
+    .map(([result, count]) => `${formatCount(count)} ${result}`);
+  const text = `${formatItems(keys, 'key')} in ${formatDuration(durationMs)}: ${each.join(', ')}`;
+  return printView(format, { at, keys, ...counts, durationMs, ...access }, `${text}\n`);
+}
+
+/** A restore with --missing that has left keys as they are may not have done what was meant. */
+function tellWhatIsLeft({ counts, notRestored }: Tally, { dryRun }: RestoreOptions): void {
+  if (!dryRun && counts.written === 0)
+    note('Keys that were deleted before this snapshot are in an earlier one: see --list and --at.');
+  if (notRestored.count > 0)
+    note(
+      `warning: the cluster keeps another value for ${notRestored.text}. To set a key back, restore it with --key KEY --replace. Without --key, --replace also deletes the keys that the backup lacks.`,
+    );
+}
+
+/** The error of one write may say that it had no effect, although other writes had one. */
+export function asPartlyDone(error: unknown, { counts, hasUncountedWrites }: Tally): unknown {
+  note(`Before it stopped: ${formatChanges(counts)}.`);
+  if (!(error instanceof KvError)) return error;
+  const next = error.retryable ? 'run the same command again' : 'correct the cause, then repeat it';
+  const advice = `${error.advice} The restore is not complete: ${next}.`;
+  const outcome = hasUncountedWrites || counts.written + counts.deleted > 0 ? 'unknown' : 'none';
+  return new KvError(error.code, error.message, { outcome, advice, cause: error });
+}

@@ -1,0 +1,31 @@
+import { KvError } from '../../../src/core/errors.js';
+
+const RETRY_PAUSE_MS = 500;
+
+export interface RetryPolicy {
+  readonly time: { nowMs(): number; pause(ms: number): Promise<void> };
+  readonly giveUpMs: number;
+}
+
+/** Pauses before the next attempt. Throws the error if it is permanent or has lasted too long. */
+export async function pauseOrThrow(
+  { time, giveUpMs }: RetryPolicy,
+  error: unknown,
+  sinceMs: number,
+): Promise<void> {
+  if (!(error instanceof KvError && error.retryable) || time.nowMs() - sinceMs >= giveUpMs)
+    throw error;
+  await time.pause(RETRY_PAUSE_MS);
+}
+
+/** Repeats an idempotent action until it succeeds or the policy gives up. */
+export async function retry<T>(policy: RetryPolicy, action: () => Promise<T>): Promise<T> {
+  const beganMs = policy.time.nowMs();
+  for (;;) {
+    try {
+      return await action();
+    } catch (error) {
+      await pauseOrThrow(policy, error, beganMs);
+    }
+  }
+}

@@ -1,0 +1,53 @@
+import { createHash } from 'node:crypto';
+import { publicKeyOf } from '../../../src/wire/tls/certificate.js';
+import type { Identity } from '../../../src/wire/tls/identity.js';
+import type { SavedAccess } from './file-format.js';
+
+/**
+ * Returns a hash of the public key of each CA in an identity. Keys are compared, not certificates,
+ * because a renewed CA has a new certificate and still vouches for everything that it has signed.
+ */
+export function hashCaKeys({ roots, issuers }: Identity): string[] {
+  const hashes = [...roots, ...issuers].map((ca) =>
+    createHash('sha256').update(publicKeyOf(ca), 'base64').digest('hex'),
+  );
+  return [...new Set(hashes)];
+}
+
+/**
+ * Removes the saved revocations if the cluster of `target` accepts no certificate of the cluster
+ * that was backed up. They would protect nothing there, and reject its own certificates of the same
+ * names. In doubt they stay: a backup of 0.6.0 has no `cas`, so only the cluster name can tell.
+ */
+export function dropForeignRevocations(
+  saved: SavedAccess,
+  cluster: string,
+  target: Identity | undefined,
+  note: (line: string) => void,
+): { access: SavedAccess; foreign: string[] } {
+  const owner = target && findOtherOwner(saved, cluster, target);
+  if (owner === undefined || saved.revoked.size === 0) return { access: saved, foreign: [] };
+  const foreign = [...saved.revoked.keys()];
+  note(
+    `not applying the revocations of ${formatNames(foreign)}: they are for certificates of ${owner}, which this cluster does not accept`,
+  );
+  return { access: { ...saved, revoked: new Map() }, foreign };
+}
+
+function findOtherOwner(
+  { cas }: SavedAccess,
+  cluster: string,
+  target: Identity,
+): string | undefined {
+  if (cas !== undefined && !hashCaKeys(target).some((hash) => cas.includes(hash)))
+    return 'another CA';
+  // Every certificate names its cluster, and nodes reject those of other clusters.
+  return cluster === target.holder.cluster ? undefined : `cluster ${cluster}`;
+}
+
+const MAX_LISTED_NAMES = 20;
+
+export function formatNames(names: readonly string[]): string {
+  const rest = names.length - MAX_LISTED_NAMES;
+  return names.slice(0, MAX_LISTED_NAMES).join(', ') + (rest > 0 ? ` and ${rest} more` : '');
+}

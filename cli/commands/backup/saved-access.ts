@@ -1,0 +1,91 @@
+import {
+  ACCESS_KEY,
+  decodeAccessIfValid,
+  EMPTY_ACCESS,
+  type AccessRecord,
+} from '../../../src/core/access/access-record.js';
+import { KvError } from '../../../src/core/errors.js';
+import type { Kv } from '../../../src/index.js';
+import { addRevocations } from '../../admin/access/lockouts.js';
+import { formatItems } from '../../output/format.js';
+import type { BackupFile } from './backup-file.js';
+import { backupNames, openFile, type Chain } from './chain.js';
+import { isDamage, type SavedAccess } from './file-format.js';
+import type { Folder } from './folder.js';
+
+type Note = (line: string) => void;
+
+/** Reads the access record for a backup. Warns and returns undefined if it cannot be saved. */
+export async function fetchAccess(
+  kv: Kv<Uint8Array>,
+  note: Note,
+): Promise<AccessRecord | undefined> {
+  const warn = (reason: string): undefined => {
+    note(`warning: this backup has no roles and revocations, because ${reason}`);
+  };
+  try {
+    const stored = await kv.get(ACCESS_KEY, { consistency: 'QUORUM' });
+    if (stored === undefined) return EMPTY_ACCESS;
+    return (
+      decodeAccessIfValid(stored) ??
+      warn('the stored access record is invalid. For what to do, run: kvctl role')
+    );
+  } catch (error) {
+    if (!(error instanceof KvError && error.code === 'FORBIDDEN')) throw error;
+    return warn('nodes before 0.6.0 let only an admin read them. Upgrade all nodes.');
+  }
+}
+
+/**
+ * Returns the roles and revocations to restore with a chain that has been read to its end, or
+ * undefined if none were saved. The revocations of the folder's newest backup are added, so that
+ * restoring earlier data does not readmit a certificate that was revoked later.
+ */
+export async function findSavedAccess(
+  chain: Chain,
+  folder: Folder | undefined,
+  note: Note,
+): Promise<SavedAccess | undefined> {
+  const last = chain.at(-1) as BackupFile;
+  const later = folder && (await findNewestWithAccess(folder, last.name, note));
+  const source = chain.findLast(({ access }) => access !== undefined) ?? later;
+  if (source?.access === undefined) return undefined;
+  if (source !== last)
+    note(`warning: ${last.name} has no roles and revocations; using those of ${source.name}`);
+  return later?.access === undefined ? source.access : addLater(source.access, later.access);
+}
+
+/** The CA may have been replaced between two backups, so the revocations are for the CAs of both. */
+function addLater(first: SavedAccess, later: SavedAccess): SavedAccess {
+  const revoking = [first, later].filter(({ revoked }) => revoked.size > 0);
+  const isKnown = revoking.every(({ cas }) => cas !== undefined);
+  return {
+    roles: first.roles,
+    revoked: addRevocations(first.revoked, later.revoked, new Map()).revoked,
+    cas: isKnown ? [...(first.cas ?? []), ...(later.cas ?? [])] : undefined,
+  };
+}
+
+/** Returns the newest intact file after `afterName` that contains roles and revocations. */
+async function findNewestWithAccess(
+  folder: Folder,
+  afterName: string,
+  note: Note,
+): Promise<BackupFile | undefined> {
+  const laterNames = (await backupNames(folder)).filter((name) => name > afterName);
+  for (const name of laterNames.reverse()) {
+    try {
+      const file = await openFile(folder, name);
+      await file.verify();
+      if (file.access !== undefined) return file;
+    } catch (error) {
+      if (!isDamage(error)) throw error;
+      note(`warning: ${error.message}; revocations that only this file has are not restored`);
+    }
+  }
+  return undefined;
+}
+
+export function formatAccessCounts(roles: number, revocations: number): string {
+  return `${formatItems(roles, 'role')} and ${formatItems(revocations, 'revocation')}`;
+}

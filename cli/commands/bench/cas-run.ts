@@ -1,0 +1,123 @@
+import type { Kv, Version } from '../../../src/index.js';
+import { Dice } from './dice.js';
+import { runClosedLoop, type Extent } from './load.js';
+import { BenchRecords } from './records.js';
+import { perSecondOf } from '../../output/format.js';
+import { Benchmark } from '../../admin/latencies.js';
+import type { BenchOptions } from './bench-run.js';
+
+/** The kinds of operation that are measured, each in turn, in this order. */
+const KINDS = ['QUORUM put', 'compare-and-set', 'QUORUM get', 'LINEARIZABLE get'] as const;
+type CasOperation = (typeof KINDS)[number];
+
+const QUORUM = { consistency: 'QUORUM' } as const;
+const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
+
+/**
+ * Compares compare-and-sets without contention and LINEARIZABLE reads with puts and reads at
+ * QUORUM.
+ *
+ * At most one operation per record is in flight, so `records` must be at least `inFlight`. Each
+ * compare-and-set expects the version that the previous one of its record wrote.
+ */
+export class CasRun extends Benchmark<CasOperation> {
+  readonly #plain: BenchRecords;
+  readonly #compared: BenchRecords;
+  readonly #versions: Version[] = [];
+  /** Ring of the records that have no operation in flight. */
+  readonly #free: number[];
+  #taken = 0;
+  #returned = 0;
+
+  constructor(
+    private readonly kv: Kv<Uint8Array>,
+    private readonly options: BenchOptions,
+  ) {
+    super();
+    const dice = new Dice(options.seed);
+    const { prefix, valueBytes } = options;
+    this.#plain = new BenchRecords(`${prefix}quorum/`, valueBytes, dice);
+    this.#compared = new BenchRecords(`${prefix}cas/`, valueBytes, dice);
+    this.#free = Array.from({ length: options.records }, (_, number) => number);
+  }
+
+  /** Stores all records of both kinds. Throws the first failure. */
+  async load(onProgress: (stored: number) => void): Promise<void> {
+    let next = 0;
+    const store = async () => {
+      const number = next++;
+      const value = this.#plain.nextValue();
+      await this.kv.put(this.#plain.key(number), value, QUORUM);
+      const { version } = await this.kv.put(this.#compared.key(number), value, LINEARIZABLE);
+      this.#versions[number] = version;
+      if (next % 1_000 === 0) onProgress(next);
+    };
+    const { records, inFlight } = this.options;
+    await runClosedLoop(store, inFlight, { operations: records, durationMs: Infinity });
+    onProgress(records);
+  }
+
+  /** Measures each kind of operation for `extent`, and adds to the result. */
+  async measure(extent: Extent): Promise<void> {
+    const { inFlight } = this.options;
+    for (const operation of KINDS) {
+      const run = (beganMs: number) => this.#operate(operation, beganMs);
+      this.tally.of(operation).durationMs += await runClosedLoop(run, inFlight, extent);
+    }
+  }
+
+  /** Throws the first failure if some kind of operation never succeeded. */
+  result() {
+    const ratio = (a: CasOperation, b: CasOperation) =>
+      Math.round((this.#measureOf(a).perSecond / this.#measureOf(b).perSecond) * 100) / 100;
+    return {
+      measures: Object.fromEntries(KINDS.map((kind) => [kind, this.#measureOf(kind)])),
+      lost: this.tally.misses,
+      errors: this.tally.errors,
+      casOfPuts: ratio('compare-and-set', 'QUORUM put'),
+      linearOfQuorumGets: ratio('LINEARIZABLE get', 'QUORUM get'),
+    };
+  }
+
+  async #operate(operation: CasOperation, beganMs: number): Promise<void> {
+    const { records } = this.options;
+    const number = this.#free[this.#taken++ % records] as number;
+    await this.tally.count(operation, beganMs, this.#carryOut(operation, number));
+    this.#free[this.#returned++ % records] = number;
+  }
+
+  #carryOut(operation: CasOperation, number: number): Promise<unknown> {
+    switch (operation) {
+      case 'QUORUM put':
+        return this.kv.put(this.#plain.key(number), this.#plain.nextValue(), QUORUM);
+      case 'QUORUM get':
+        return this.kv.get(this.#plain.key(number), QUORUM);
+      case 'LINEARIZABLE get':
+        return this.kv.get(this.#compared.key(number), LINEARIZABLE);
+      case 'compare-and-set':
+        return this.#compareAndSet(number);
+    }
+  }
+
+  async #compareAndSet(number: number): Promise<void> {
+    const version = this.#versions[number] as Version;
+    const value = this.#compared.nextValue();
+    const result = await this.kv.cas(this.#compared.key(number), { expect: { version } }, value);
+    if (result.swapped) {
+      this.#versions[number] = result.version;
+    } else {
+      // An earlier compare-and-set of this record may have failed, and taken effect all the same.
+      this.tally.misses++;
+      if (result.found !== undefined) this.#versions[number] = result.found.version;
+    }
+  }
+
+  #measureOf(operation: CasOperation) {
+    const latencies = this.tally.of(operation);
+    if (latencies.count === 0 && this.tally.firstError !== undefined) throw this.tally.firstError;
+    return {
+      ...latencies.summary(),
+      perSecond: perSecondOf(latencies.count, latencies.durationMs),
+    };
+  }
+}

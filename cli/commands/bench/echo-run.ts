@@ -1,0 +1,57 @@
+import { spawn, type ChildProcess } from 'node:child_process';
+import { once } from 'node:events';
+import { createInterface } from 'node:readline';
+import type { EchoClient } from '../../../src/wire/server/echo.js';
+import { refusal } from '../../output/failure.js';
+import { Benchmark } from '../../admin/latencies.js';
+import { runClosedLoop, type Extent } from './load.js';
+import { perSecondOf } from '../../output/format.js';
+
+/**
+ * Measures how many unary calls per second a bare grpc-js echo server answers, in its own process.
+ * No gRPC service on this machine with one call per request can be faster.
+ */
+export class EchoRun extends Benchmark<'echo'> {
+  private constructor(
+    private readonly server: ChildProcess,
+    private readonly exited: Promise<unknown>,
+    private readonly client: EchoClient,
+    private readonly bytes: Buffer,
+    private readonly inFlight: number,
+  ) {
+    super();
+  }
+
+  static async start(bytes: number, inFlight: number): Promise<EchoRun> {
+    const server = spawn(process.execPath, [process.argv[1] as string, 'echo-server'], {
+      stdio: ['pipe', 'pipe', 'inherit'],
+    });
+    const exited = once(server, 'exit');
+    const lines = createInterface({ input: server.stdout });
+    const [endpoint] = (await Promise.race([once(lines, 'line'), exited])) as [unknown];
+    if (typeof endpoint !== 'string') throw refusal('ECHO_FAILED', 'the echo server did not start');
+    const { openEchoClient } = await import('../../../src/wire/server/echo.js');
+    const value = Buffer.alloc(bytes, 1);
+    return new EchoRun(server, exited, openEchoClient(endpoint), value, inFlight);
+  }
+
+  async measure(extent: Extent): Promise<void> {
+    const run = async (beganMs: number) => {
+      await this.client.echo(this.bytes);
+      this.tally.of('echo').record(performance.now() - beganMs);
+    };
+    this.tally.durationMs += await runClosedLoop(run, this.inFlight, extent);
+  }
+
+  result() {
+    const latency = this.tally.of('echo').summary();
+    return { perSecond: perSecondOf(latency.count, this.tally.durationMs), latency };
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.client.close();
+    // The server ends when its standard input closes. So it ends too if this process dies.
+    this.server.stdin?.end();
+    await this.exited;
+  }
+}

@@ -1,0 +1,105 @@
+// @peculiar/x509 needs reflect-metadata to be loaded first.
+// oxlint-disable-next-line import/no-unassigned-import
+import 'reflect-metadata';
+import {
+  createPublicKey,
+  generateKeyPairSync,
+  randomBytes,
+  webcrypto,
+  X509Certificate,
+  type KeyObject,
+} from 'node:crypto';
+import { isIP } from 'node:net';
+import * as x509 from '@peculiar/x509';
+import type { Validity } from '../../../src/wire/tls/certificate.js';
+
+export interface Certified {
+  readonly key: KeyObject;
+  readonly certificate: X509Certificate;
+}
+
+export interface CertificateRequest extends Validity {
+  readonly name: string;
+  readonly uris: readonly string[];
+  /** Host names and IP addresses. Only a certificate that has some can be used by a server. */
+  readonly hosts: readonly string[];
+}
+
+const ALGORITHM = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' };
+
+/** Makes a CA. With `renewed`, keeps its key and name, so that what it has signed stays valid. */
+export function issueAuthority(
+  cluster: string,
+  validity: Validity,
+  renewed?: Certified,
+): Promise<Certified> {
+  const key = renewed?.key ?? newKey();
+  // Some TLS libraries find an issuer by its name alone, so two CAs must not share one.
+  const name =
+    renewed === undefined
+      ? new x509.Name([{ O: [cluster] }, { CN: [`Quorate CA ${randomBytes(4).toString('hex')}`] }])
+      : subjectOf(renewed);
+  return sign({ name, key }, { name, key }, validity, [
+    new x509.BasicConstraintsExtension(true, 0, true),
+    new x509.KeyUsagesExtension(x509.KeyUsageFlags.keyCertSign | x509.KeyUsageFlags.cRLSign, true),
+  ]);
+}
+
+/** Makes a new key, and a certificate for it. */
+export function issue(authority: Certified, request: CertificateRequest): Promise<Certified> {
+  const { name, uris, hosts } = request;
+  const { serverAuth, clientAuth } = x509.ExtendedKeyUsage;
+  const subject = { name: new x509.Name([{ CN: [name] }]), key: newKey() };
+  return sign(subject, { name: subjectOf(authority), key: authority.key }, request, [
+    new x509.BasicConstraintsExtension(false, undefined, true),
+    new x509.KeyUsagesExtension(x509.KeyUsageFlags.digitalSignature, true),
+    new x509.ExtendedKeyUsageExtension(hosts.length > 0 ? [serverAuth, clientAuth] : [clientAuth]),
+    new x509.SubjectAlternativeNameExtension([
+      ...uris.map((value) => ({ type: 'url', value }) as const),
+      ...hosts.map((value) => ({ type: isIP(value) === 0 ? 'dns' : 'ip', value }) as const),
+    ]),
+  ]);
+}
+
+interface Party {
+  readonly name: x509.Name;
+  readonly key: KeyObject;
+}
+
+export async function sign(
+  subject: Party,
+  issuer: Party,
+  validity: Validity,
+  extensions: readonly x509.Extension[],
+): Promise<Certified> {
+  const pkcs8 = issuer.key.export({ type: 'pkcs8', format: 'der' });
+  const certificate = await x509.X509CertificateGenerator.create({
+    subject: subject.name,
+    issuer: issuer.name,
+    notBefore: new Date(validity.notBeforeMs),
+    notAfter: new Date(validity.notAfterMs),
+    publicKey: publicKeyOf(subject),
+    signingKey: await webcrypto.subtle.importKey('pkcs8', pkcs8, ALGORITHM, false, ['sign']),
+    signingAlgorithm: ALGORITHM,
+    extensions: [
+      ...extensions,
+      await x509.SubjectKeyIdentifierExtension.create(publicKeyOf(subject)),
+      await x509.AuthorityKeyIdentifierExtension.create(publicKeyOf(issuer)),
+    ],
+  });
+  return { key: subject.key, certificate: new X509Certificate(certificate.toString('pem')) };
+}
+
+export function newKey(): KeyObject {
+  return generateKeyPairSync('ec', { namedCurve: ALGORITHM.namedCurve }).privateKey;
+}
+
+function publicKeyOf({ key }: Party): x509.PublicKey {
+  return new x509.PublicKey(
+    createPublicKey(key).export({ type: 'spki', format: 'pem' }).toString(),
+  );
+}
+
+export function subjectOf({ certificate }: Certified): x509.Name {
+  return new x509.X509Certificate(certificate.toString()).subjectName;
+}

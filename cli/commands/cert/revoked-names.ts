@@ -1,0 +1,35 @@
+import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
+import { KvError, messageOf } from '../../../src/core/errors.js';
+import { endpointsOf } from '../../../src/wire/tls/identity.js';
+import type { IdentitySource } from '../../../src/wire/tls/identity-source.js';
+import { storedAccess } from '../../admin/access/change-access.js';
+import { withKv } from '../../options/connection.js';
+import { note } from '../../output/output.js';
+import { parseEndpoints, type Settings } from '../../options/settings.js';
+
+/**
+ * Asks the cluster when which name was revoked. Renewing must also work while the cluster is down,
+ * so a failure is only a warning. An identity may itself be revoked, so the next one is then tried.
+ */
+export async function askRevoked(
+  settings: Settings,
+  identities: readonly IdentitySource[],
+  hasEndpoints: boolean,
+): Promise<ReadonlyMap<string, number>> {
+  let problem = 'the folder has no identity of an admin';
+  for (const identity of settings.identity ? [settings.identity] : identities) {
+    const listed = hasEndpoints ? undefined : endpointsOf(identity.identity);
+    const endpoints = listed === undefined ? settings.endpoints : parseEndpoints(listed);
+    try {
+      const stored = await withKv({ ...settings, identity, endpoints }, (kv) => kv.get(ACCESS_KEY));
+      return storedAccess(stored).revoked;
+    } catch (error) {
+      problem = messageOf(error);
+      if (!(error instanceof KvError && error.code === 'UNAUTHENTICATED')) break;
+    }
+  }
+  note(
+    `warning: the cluster did not say which names are revoked, so these get valid files too. Compare with \`kvctl role\` before you hand files out. (${problem})`,
+  );
+  return new Map();
+}

@@ -1,0 +1,70 @@
+import { zonesOf } from '../../../src/core/cluster/fault-tolerance.js';
+import { repairAll } from '../repair/repair.js';
+import { unavailable, usageError } from '../../output/failure.js';
+import { KvCommand } from '../../options/kv-command.js';
+import type { Look } from '../../admin/look.js';
+import { printable } from '../../output/byte-text.js';
+import { note, printView } from '../../output/output.js';
+import { durationOption, waitArgument, type Settings } from '../../options/settings.js';
+import { CatchUpState } from './catch-up-state.js';
+import { findChange, unsafeBecause, type StopCheck } from '../../admin/tolerance/stop-check.js';
+import { lookAtNewestList, pollForAnswer } from './stop-polling.js';
+
+export function catchUpCommand(): KvCommand {
+  return new KvCommand('catch-up', 'wait until a region has the writes that it missed')
+    .argument('<zone>', 'name of the zone')
+    .addOption(
+      durationOption('--wait', 'how long to wait for nodes that are down', '10m').argParser(
+        waitArgument,
+      ),
+    )
+    .details(
+      `
+Run it after a regional outage, before you move applications back. It repairs each node of the zone,
+as \`kvctl repair --node\` does, and works while applications keep writing. A repair in progress is
+finished even after --wait. Requires an admin or node identity.
+
+After it succeeds, LOCAL_QUORUM reads in the zone see every write that was acknowledged before the
+command started, at QUORUM or above, or at LOCAL_QUORUM in any zone. That is possible with one node
+down in each region, but not while another whole region is down.
+
+Exit codes:
+  0  the zone has caught up
+  2  the zone is unknown
+  5  it has not caught up after --wait; it is safe to run the command again
+
+Example:
+  kvctl cluster catch-up east`,
+    )
+    .run(async (settings, zone: string, { wait }: { wait: number }) => {
+      const check = await catchUp(settings, zone, wait);
+      const ok = check.answer === 'yes';
+      const text = printable(`${zone} has ${ok ? '' : 'not '}caught up: ${check.reason}`);
+      const view = { ok, zone, reason: check.reason, lagging: check.unavailable };
+      await printView(settings.output, view, ok ? `${text}.\n` : '');
+      if (!ok)
+        throw unavailable(
+          text,
+          'Its local reads may be stale. Start or reconnect any node that is missing, and run the command again.',
+        );
+      for (const { id, reason } of check.unavailable)
+        note(printable(`warning: ${id} ${reason}, so LOCAL_ONE reads may still be stale`));
+    });
+}
+
+function catchUp(settings: Settings, zone: string, waitMs: number): Promise<StopCheck> {
+  const state = new CatchUpState(zone);
+  let look: Look | undefined;
+  return pollForAnswer(settings, waitMs, async () => {
+    look = await lookAtNewestList(settings, look);
+    const change = findChange(look);
+    if (change !== undefined) return unsafeBecause(`members are changing: ${change}`);
+    const zones = zonesOf(look.nodes);
+    if (!zones.includes(zone))
+      throw usageError(`there is no zone "${zone}"`, `The cluster has ${zones.join(', ')}.`);
+    const rows = await repairAll(state.findRepairable(look), settings);
+    for (const row of rows) if (row.unreachable && row.error?.code === 'FORBIDDEN') throw row.error;
+    state.record(look, rows);
+    return state.check(look);
+  });
+}

@@ -1,0 +1,112 @@
+import { reportTolerance, type Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
+import { createPlacement } from '../../../src/core/cluster/placement.js';
+import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
+import { rosterAfter, type MemberChange } from '../../../src/core/members/member-change.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
+import type { ChangeBegun } from '../../../src/io/messages/member-rpcs.js';
+import { placementOf, type Look } from '../../admin/look.js';
+import { printable } from '../../output/byte-text.js';
+import { formatBytes } from '../../output/format.js';
+import { describeCluster, withMembers } from '../../admin/node-reports.js';
+import { figure, renderTable, type Column } from '../../output/output.js';
+import type { Settings } from '../../options/settings.js';
+import { forecastDisks, type DiskForecast } from '../../admin/tolerance/disk-forecast.js';
+import { warnOfLayout } from '../../admin/findings/layout-risks.js';
+import {
+  formatChange,
+  formatTolerance,
+  renderTolerance,
+} from '../../admin/tolerance/tolerance-view.js';
+
+/** What a member change would do to fault tolerance and to the disks. */
+export interface ChangePreview {
+  readonly faultTolerance: Readonly<Record<'before' | 'after', readonly Tolerance[]>>;
+  readonly disks: readonly DiskForecast[];
+  readonly warnings: readonly string[];
+}
+
+/** `checked` is the result of a dry run of the change. */
+export async function previewChange(
+  settings: Settings,
+  change: MemberChange,
+  checked: ChangeBegun,
+): Promise<ChangePreview> {
+  const cluster = await describeCluster(settings);
+  const { members, replicationFactor: replication } = cluster;
+  // Nodes before 0.6.0 do not send the plan, which also has the addresses and zones of new nodes.
+  const planned =
+    checked.planned ?? rosterAfter({ members, replication }, change, checked.listVersion);
+  const joining = planned.members
+    .filter(({ id }) => !idsOf(members).includes(id))
+    .map((member) => ({ ...member, address: member.address || NO_ADDRESS }));
+  const all = [...members, ...joining];
+  const nodes = await withMembers(
+    settings,
+    { ...cluster, members: all },
+    idsOf(all),
+    (node) => node,
+  );
+  const look = { cluster, nodes };
+  const [before, after] = [
+    placementOf(look),
+    createPlacement(planned.members, planned.replication),
+  ];
+  const disks = forecastDisks(nodes, before, after);
+  const warnings = [
+    ...warnOfDownMembers(look, change),
+    ...warnOfLayout(look, after),
+    ...disks.flatMap(warnOfDisk),
+  ];
+  if (
+    !checked.planned &&
+    settings.identity &&
+    change.kind === 'add' &&
+    change.nodes.some(({ zone }) => zone === '')
+  )
+    warnings.unshift(
+      'This preview assumes the zone "default". For an exact one, name each node as ID/ZONE.',
+    );
+  const faultTolerance = { before: reportTolerance(before), after: reportTolerance(after) };
+  return { faultTolerance, disks, warnings };
+}
+
+/** A change waits for every member that it does not declare absent or lost. */
+export function warnOfDownMembers({ cluster, nodes }: Look, change: MemberChange): string[] {
+  const declared = change.kind === 'rescue' ? change.lost : change.absent;
+  return idsOf(nodes.filter(({ report }) => report === undefined))
+    .filter((id) => idsOf(cluster.members).includes(id) && !declared.includes(id))
+    .map(
+      (id) =>
+        `${id} does not answer. If it is down, the change will wait for it. Start it first, or see --help for how to proceed without it.`,
+    );
+}
+
+function warnOfDisk({ node, incomingBytes, roomBytes = Infinity }: DiskForecast): string[] {
+  if (incomingBytes <= roomBytes) return [];
+  return [
+    `The disk of ${node} will probably be full: it must copy about ${formatBytes(incomingBytes)}, and has room for ${formatBytes(roomBytes)}. Enlarge it, delete keys, or add a node first. \`kvctl cluster abort\` gives up a change that has begun.`,
+  ];
+}
+
+const formatKnown = (bytes: number | undefined) => (bytes === undefined ? '?' : formatBytes(bytes));
+
+const DISK_COLUMNS: readonly Column<DiskForecast>[] = [
+  { title: 'NODE', cell: ({ node }) => node },
+  figure('PARTITIONS', (disk) =>
+    formatChange(`${disk.partitionsBefore}`, `${disk.partitionsAfter}`),
+  ),
+  figure('EXPECTED DISK USE', (disk) =>
+    formatChange(formatKnown(disk.storeBytes), formatBytes(disk.expectedBytes)),
+  ),
+  figure('TO COPY', ({ incomingBytes }) => formatBytes(incomingBytes)),
+  figure('ROOM', ({ roomBytes }) => formatKnown(roomBytes)),
+];
+
+export function renderPreview({ faultTolerance, disks, warnings }: ChangePreview): string {
+  return [
+    'Before -> after the change:\n',
+    renderTolerance(formatTolerance(faultTolerance.after, faultTolerance.before), 'ALL UP'),
+    renderTable(DISK_COLUMNS, disks),
+    ...warnings.map((warning) => printable(`warning: ${warning}`)),
+  ].join('\n');
+}

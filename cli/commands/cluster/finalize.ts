@@ -1,0 +1,54 @@
+import { KvError } from '../../../src/core/errors.js';
+import { reportNodes, withNode, type NodeReport } from '../../admin/node-reports.js';
+import { listArgument } from '../../options/settings.js';
+import { printView } from '../../output/output.js';
+import { KvCommand } from '../../options/kv-command.js';
+import { asKvError } from '../../output/failure.js';
+
+export function finalizeCommand(): KvCommand {
+  return new KvCommand(
+    'finalize',
+    'enable the new data format after an upgrade; releases that cannot read it can no longer run',
+  )
+    .option('--dead <nodes>', 'skip these permanently lost members, for example n2', listArgument)
+    .details(
+      `
+All members must be serving with the new release. Requests are not interrupted. If the command
+fails, it is safe to run it again. A new cluster finalizes automatically.`,
+    )
+    .run(async (settings, { dead = [] }: { readonly dead?: string[] }) => {
+      const { nodes } = await reportNodes(settings);
+      const finalizing = withNode(newestOf(nodes), settings, (node) => node.finalize(dead));
+      const finalized = await finalizing.catch((error: unknown) => {
+        throw withAdvice(asKvError(error));
+      });
+      const sentence =
+        finalized.length === 0
+          ? 'The cluster was final already.'
+          : 'The upgrade is final. No node can go back to the earlier release.';
+      const lines = settings.output === 'raw' ? finalized : [sentence];
+      await printView(settings.output, { finalized }, lines.map((line) => `${line}\n`).join(''));
+    });
+}
+
+const IF_UNKNOWN =
+  'Do not go back to the earlier release. Run `kvctl cluster finalize` again when all members serve.';
+
+/** If the node did not answer, the general advice would not say that the way back may be gone. */
+export function withAdvice(error: KvError): KvError {
+  const { code, message, outcome } = error;
+  return outcome === 'none' ? error : new KvError(code, message, { outcome, advice: IF_UNKNOWN });
+}
+
+/** The endpoint of the node with most features. An older node would find nothing to finalize. */
+function newestOf(nodes: readonly NodeReport[]): string {
+  const [newest] = nodes.toSorted((a, b) => featureCount(b) - featureCount(a));
+  if (newest?.report?.upgrade !== undefined) return newest.endpoint;
+  throw new KvError('NOT_SUPPORTED', 'no node that answers runs a release after 0.1.0', {
+    advice: 'Nothing was changed. Upgrade all nodes first.',
+  });
+}
+
+function featureCount({ report }: NodeReport): number {
+  return report?.upgrade?.knows.length ?? 0;
+}

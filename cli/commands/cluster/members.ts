@@ -1,0 +1,116 @@
+import type { BeliefReport } from '../../../src/wire/messages/reports.js';
+import { formatDuration } from '../../output/format.js';
+import { reportNodes, type NodeReport } from '../../admin/node-reports.js';
+import { note, printRows, type Column } from '../../output/output.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+/** With more members, the table has one column that sums up all beliefs, not one for each node. */
+const MAX_MATRIX = 9;
+
+type MemberRow = ReturnType<typeof memberRows>[number];
+
+export function membersCommand(): KvCommand {
+  return new KvCommand('members', "list the members, and each node's view of which ones are alive")
+    .details(
+      `
+Each BY column shows one node's gossip state for the others, and how long that state has lasted:
+alive, suspect (not responding, but possibly alive) or dead. ? means that the reporting node did
+not respond.
+
+Nodes prefer replicas that they consider alive. Gossip never changes the member list or data
+placement.`,
+    )
+    .run(async (settings) => {
+      const { cluster, nodes } = await reportNodes(settings);
+      const rows = memberRows(nodes);
+      await printRows(settings.output, memberColumns(rows), rows, memberView);
+      for (const line of memberNotes(nodes)) note(line);
+      const { clusterName, clusterId, placementVersion, replicationFactor } = cluster;
+      note(
+        `cluster ${clusterName} (${clusterId}), placement ${placementVersion}, replication factor ${replicationFactor}`,
+      );
+    });
+}
+
+/** What the other nodes believe about each member. One that did not answer has no `belief`. */
+export function memberRows(nodes: readonly NodeReport[]) {
+  return nodes.map(({ id, address, zone }) => ({
+    id,
+    address,
+    zone,
+    believed: nodes
+      .filter((other) => other.id !== id)
+      .map(({ id: by, report }) => ({
+        by,
+        belief: report?.members.find(({ nodeId }) => nodeId === id),
+      })),
+  }));
+}
+
+export function memberColumns(rows: readonly MemberRow[]): Column<MemberRow>[] {
+  const columns: Column<MemberRow>[] = [
+    { title: 'NODE', cell: ({ id }) => id },
+    { title: 'ADDRESS', cell: ({ address }) => address },
+    { title: 'ZONE', cell: ({ zone }) => zone },
+  ];
+  if (rows.length > MAX_MATRIX) {
+    return [...columns, { title: 'BELIEVED', cell: ({ believed }) => summaryOf(believed) }];
+  }
+  for (const { id } of rows) {
+    const cell = ({ id: of, believed }: MemberRow) =>
+      of === id ? '-' : beliefText(believed.find(({ by }) => by === id)?.belief);
+    columns.push({ title: `BY ${id}`, cell });
+  }
+  return columns;
+}
+
+function beliefText(belief: BeliefReport | undefined): string {
+  if (belief === undefined) return '?';
+  return belief.status === 'alive' ? 'alive' : `${belief.status} ${formatDuration(belief.forMs)}`;
+}
+
+/** `alive by 97, dead by 2 (n5, n7)`: names the nodes that disagree with most others. */
+function summaryOf(believed: MemberRow['believed']): string {
+  const byStatus = new Map<string, string[]>();
+  for (const { by, belief } of believed) {
+    const status = belief?.status ?? '?';
+    byStatus.set(status, [...(byStatus.get(status) ?? []), by]);
+  }
+  return [...byStatus]
+    .sort(([, a], [, b]) => b.length - a.length)
+    .map(([status, by], at) => `${status} by ${by.length}${at === 0 ? '' : ` (${by.join(', ')})`}`)
+    .join(', ');
+}
+
+/** Notes about members with a new address, and about nodes that did not answer. */
+function memberNotes(nodes: readonly NodeReport[]): string[] {
+  const moved = new Map<string, string>();
+  for (const { report } of nodes) {
+    for (const { nodeId, address } of report?.members ?? []) {
+      const listed = nodes.find(({ id }) => id === nodeId)?.address;
+      if (listed !== undefined && address !== '' && address !== listed) moved.set(nodeId, address);
+    }
+  }
+  return [
+    ...[...moved].map(([id, address]) => `${id} has been seen at ${address}`),
+    ...nodes
+      .filter(({ report }) => report === undefined)
+      .map(({ id, reason }) => `${id} cannot be reached: ${reason}`),
+  ];
+}
+
+/** A member in machine output. Documented in cli/README.md. */
+function memberView({ id, address, zone, believed }: MemberRow) {
+  return {
+    id,
+    address,
+    zone,
+    believed: believed.map(({ by, belief }) => ({
+      by,
+      status: belief?.status ?? 'unknown',
+      forMs: belief?.forMs,
+      generation: belief?.generation,
+      address: belief?.address,
+    })),
+  };
+}

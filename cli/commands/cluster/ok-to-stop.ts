@@ -1,0 +1,77 @@
+import { KvError } from '../../../src/core/errors.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
+import { asKvError, usageError } from '../../output/failure.js';
+import { KvCommand } from '../../options/kv-command.js';
+import type { Look } from '../../admin/look.js';
+import { withNode } from '../../admin/node-reports.js';
+import { listArgument, waitArgument, type Settings } from '../../options/settings.js';
+import { checkStop, findChange, type StopCheck } from '../../admin/tolerance/stop-check.js';
+import { lookAtNewestList, pollForAnswer, reportAnswer } from './stop-polling.js';
+
+export function okToStopCommand(): KvCommand {
+  return new KvCommand('ok-to-stop', 'check that all keys stay available if these nodes stop now')
+    .argument('<nodes...>', 'ids of the nodes that would be down at the same time', listArgument)
+    .option(
+      '--wait <duration>',
+      'wait up to this long until it is safe to stop (default: 0)',
+      waitArgument,
+    )
+    .details(
+      `
+Checks QUORUM by default. If you stop only part of a zone that has three or more replicas, it also
+checks LOCAL_QUORUM there. Use --consistency and --zone to check a different level. Only nodes that
+are serving and can reach each other in both directions count as available.
+
+Any identity can run this check. It reserves nothing: use prepare-stop if stops can overlap.
+
+Exit codes:
+  0  it is safe to stop the nodes
+  2  a node is unknown
+  4  it is never safe with this layout (returned without waiting)
+  5  it is not safe now, or the cluster did not respond
+
+Example:
+  kvctl cluster ok-to-stop n2 --wait 10m && ssh db2 systemctl restart quorate`,
+    )
+    .run(async (settings, named: string[], { wait = 0 }: { wait?: number }) => {
+      const nodes = [...new Set(named)];
+      await reportAnswer(settings, nodes, await waitForAnswer(settings, nodes, wait));
+    });
+}
+
+function waitForAnswer(
+  settings: Settings,
+  ids: readonly string[],
+  waitMs: number,
+): Promise<StopCheck> {
+  const known = new Set<string>();
+  let look: Look | undefined;
+  return pollForAnswer(settings, waitMs, async () => {
+    look = await lookAtNewestList(settings, look);
+    for (const { id } of look.nodes) known.add(id);
+    // During a change, the list lacks the nodes that are joining or leaving.
+    if (findChange(look) === undefined)
+      for (const id of ids) if (!known.has(id)) await requireAtEndpoint(id, settings, look);
+    return checkStop(look, ids, settings);
+  });
+}
+
+/** A removed node may stop, but a mistyped id must never get a yes. So a non-member must answer. */
+async function requireAtEndpoint(id: string, settings: Settings, look: Look): Promise<void> {
+  const answers = await Promise.all(
+    settings.endpoints.map((endpoint) =>
+      withNode(endpoint, settings, (node) => node.describe()).catch(asKvError),
+    ),
+  );
+  const isThere = answers.some(
+    (answer) =>
+      !(answer instanceof KvError) &&
+      answer.nodeId === id &&
+      answer.clusterId === look.cluster.clusterId,
+  );
+  if (isThere) return;
+  throw usageError(
+    `there is no member "${id}"`,
+    `The cluster has ${idsOf(look.nodes).join(', ')}. For a node that was removed, add its address to --endpoints.`,
+  );
+}

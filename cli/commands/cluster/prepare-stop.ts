@@ -1,0 +1,130 @@
+import type { KvError } from '../../../src/core/errors.js';
+import { STOP_INTENT_TTL_MS } from '../../../src/node/stop-announcement.js';
+import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
+import { asKvError, unavailable } from '../../output/failure.js';
+import { KvCommand } from '../../options/kv-command.js';
+import { running, type Look } from '../../admin/look.js';
+import { reportNodes, statusOf, withNode } from '../../admin/node-reports.js';
+import { note } from '../../output/output.js';
+import { interrupted, interruption } from '../../process/interruption.js';
+import {
+  durationOption,
+  parseEndpoints,
+  waitArgument,
+  type Settings,
+} from '../../options/settings.js';
+import { safeBecause, unsafeBecause, type StopCheck } from '../../admin/tolerance/stop-check.js';
+import { lookAtNewestList, pollForAnswer, reportAnswer } from './stop-polling.js';
+import { decideTurn, isOutOfService } from '../../admin/tolerance/stop-turn.js';
+
+const IF_DOWN_ADVICE =
+  'If `kvctl cluster status` shows that it is down, you can stop or restart it now.';
+
+export function prepareStopCommand(): KvCommand {
+  return new KvCommand('prepare-stop', 'wait until a node can stop safely, and reserve its turn')
+    .argument('<node>', 'id or HOST:PORT of the node')
+    .addOption(durationOption('--wait', 'how long to wait', '10m').argParser(waitArgument))
+    .details(
+      `
+Runs the check of ok-to-stop, but concurrent callers take turns. It does not stop the node: do that
+within ${STOP_INTENT_TTL_MS / 1_000} seconds, before the reservation expires. Requires an admin or node identity.
+
+It does not wait if the node is out of service, for example during its own rebuild. If it runs for
+every member, the cluster is being shut down, and all of them may stop at once. While a member is
+down for another reason, the others keep waiting, and only the last running node may stop.
+
+Exit codes:
+  0  stop the node now
+  2  the node is unknown
+  4  it is never safe with this layout (returned without waiting)
+  5  it is still not safe after --wait, or the node is not running
+
+Examples:
+  kvctl cluster prepare-stop n2 && ssh db2 systemctl restart quorate
+  kvctl cluster prepare-stop 127.0.0.1:7101 --wait 570s   # in a preStop hook`,
+    )
+    .run(async (given, name: string, { wait }: { wait: number }) => {
+      const settings = name.includes(':') ? { ...given, endpoints: parseEndpoints(name) } : given;
+      const deadlineMs = performance.now() + wait;
+      const { endpoint, through, status } = await findNode(name, settings, wait);
+      const { nodeId, release, conditions } = status;
+      if (!conditions?.stopIntent)
+        note(`warning: release ${release} cannot reserve a turn, so stop only one node at a time`);
+      using stop = interruption('once', () => interrupted(`interrupted; ${nodeId} keeps running`));
+      const check = await withNode(through ? `${through}/${nodeId}` : endpoint, settings, (node) =>
+        waitForTurn(node, settings, deadlineMs - performance.now(), stop.signal),
+      );
+      await reportAnswer(settings, [nodeId], check);
+    });
+}
+
+type FoundNode = Awaited<ReturnType<typeof statusOf>>;
+
+/** Retries, because a hook that gave up on a busy node would let it stop unchecked. */
+async function findNode(name: string, settings: Settings, waitMs: number): Promise<FoundNode> {
+  let found: FoundNode | undefined;
+  const { reason } = await pollForAnswer(settings, waitMs, async () => {
+    found = await statusOf(name, settings).catch(failIfNotRunning);
+    return safeBecause('it responds');
+  });
+  if (found !== undefined) return found;
+  throw unavailable(`the node did not respond: ${reason}`, IF_DOWN_ADVICE);
+}
+
+/** Waits until the node may stop. Its announcement stays in place only if the answer is yes. */
+export async function waitForTurn(
+  node: UnaryClient,
+  settings: Settings,
+  waitMs: number,
+  signal?: AbortSignal,
+): Promise<StopCheck> {
+  let look: Look | undefined;
+  let nodeId = '';
+  const checkOnce = async (isConfirming = false): Promise<StopCheck> => {
+    signal?.throwIfAborted();
+    const own = await node.status({ brief: true }).catch(failIfNotRunning);
+    nodeId = own.nodeId;
+    if (isOutOfService(own)) {
+      // The node may begin to serve before it stops. It refuses the call until it has read the roles.
+      await node.announceStop('stopping').catch(asKvError);
+      return safeBecause(`it is ${own.state}, so the cluster does not rely on it`);
+    }
+    look = await lookAtNewestList(settings, look);
+    const { check, intent } = decideTurn(look, own.nodeId, settings);
+    if (!own.conditions?.stopIntent) return check;
+    const previous = await node.announceStop(intent);
+    // Of two callers that announce first and check afterwards, at least one sees the other.
+    const wasAnnounced = own.conditions.stopIntent === 'stopping' && previous === 'stopping';
+    if (check.answer !== 'yes' || wasAnnounced) return check;
+    return isConfirming ? unsafeBecause('its reservation was lost') : checkOnce(true);
+  };
+
+  let result: StopCheck | undefined;
+  try {
+    result = await pollForAnswer(settings, waitMs, checkOnce);
+    if (result.answer === 'yes') await announceToPeers(nodeId, settings, look).catch(asKvError);
+    return result;
+  } finally {
+    // If this call fails, the announcement expires instead.
+    if (result?.answer !== 'yes') await node.announceStop('none').catch(asKvError);
+  }
+}
+
+/**
+ * Tells the running members that the node was given its turn, so that they can tell a shutdown from
+ * an outage once it is gone. If this fails, a shutdown only has to wait longer.
+ */
+async function announceToPeers(id: string, settings: Settings, look?: Look): Promise<void> {
+  const peers = running(look ?? (await reportNodes(settings))).filter((peer) => peer.id !== id);
+  await Promise.all(
+    peers.map(({ endpoint }) =>
+      withNode(endpoint, settings, (peer) => peer.announcePeerStop(id)).catch(asKvError),
+    ),
+  );
+}
+
+/** Makes a refused connection final. It is not a yes, because the address may be wrong. */
+function failIfNotRunning(error: KvError): never {
+  if (error.socketError !== 'ECONNREFUSED') throw error;
+  throw unavailable(`the node is not running: ${error.message}`, IF_DOWN_ADVICE);
+}

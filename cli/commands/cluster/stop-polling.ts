@@ -1,0 +1,65 @@
+// What `ok-to-stop` and `prepare-stop` share: polling the cluster, and reporting the answer.
+
+import { setTimeout as sleep } from 'node:timers/promises';
+import { KvError } from '../../../src/core/errors.js';
+import { CommandFailure, EXIT, unavailable } from '../../output/failure.js';
+import { lookAgain, type Look } from '../../admin/look.js';
+import { printable } from '../../output/byte-text.js';
+import { formatNames } from '../../output/format.js';
+import { reportNodes } from '../../admin/node-reports.js';
+import { isJson, note, printView } from '../../output/output.js';
+import type { Settings } from '../../options/settings.js';
+import { listLeadOf, unsafeBecause, type StopCheck } from '../../admin/tolerance/stop-check.js';
+
+const POLL_MS = 500;
+
+/** Checks until the answer is final or the time is up. Reports each new reason for waiting. */
+export async function pollForAnswer(
+  settings: Settings,
+  waitMs: number,
+  checkOnce: () => Promise<StopCheck>,
+): Promise<StopCheck> {
+  const deadlineMs = performance.now() + waitMs;
+  let lastReason = '';
+  for (;;) {
+    const check = await checkOnce().catch((error: unknown) => {
+      if (!(error instanceof KvError) || !error.retryable) throw error;
+      return unsafeBecause(error.message.replaceAll(/\n\s*/g, '; '));
+    });
+    const leftMs = deadlineMs - performance.now();
+    if (check.answer !== 'not-now' || leftMs <= 0) return check;
+    if (check.reason !== lastReason && !isJson(settings.output))
+      note(printable(`waiting: ${check.reason}`));
+    lastReason = check.reason;
+    await sleep(Math.min(POLL_MS, leftMs));
+  }
+}
+
+/** Reads every member's status. If the first node to respond missed a membership change, asks another. */
+export async function lookAtNewestList(
+  settings: Settings,
+  earlier: Look | undefined,
+): Promise<Look> {
+  const look = await (earlier ? lookAgain(settings, earlier) : reportNodes(settings));
+  const newer = look.nodes.find((node) => listLeadOf(node, look) > 0);
+  return newer ? reportNodes({ ...settings, endpoints: [newer.endpoint] }) : look;
+}
+
+/** Prints the answer. Unless it is yes, throws the failure that sets the exit code. */
+export async function reportAnswer(
+  settings: Settings,
+  nodes: readonly string[],
+  check: StopCheck,
+): Promise<void> {
+  const ok = check.answer === 'yes';
+  const text = printable(
+    `${formatNames(nodes)} ${ok ? 'can' : 'cannot'} be stopped: ${check.reason}`,
+  );
+  await printView(settings.output, { ok, nodes, ...check }, ok ? `${text}.\n` : '');
+  if (check.answer === 'not-now')
+    throw unavailable(text, 'Run `kvctl doctor` for advice, or allow more time with --wait.');
+  if (check.answer === 'never') {
+    const advice = 'Stop fewer nodes, add replicas, or name the level you need in --consistency.';
+    throw new CommandFailure(EXIT.conflict, 'REFUSED', text, advice);
+  }
+}

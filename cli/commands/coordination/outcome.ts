@@ -1,0 +1,44 @@
+import { parseRequestId } from '../../../src/core/paxos/request-id.js';
+import { formatVersion } from '../../../src/core/records/version.js';
+import { withKv } from '../../options/connection.js';
+import { EXIT, usageError } from '../../output/failure.js';
+import { printFields } from '../../output/output.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+/** The exit code of each result, and what it means. */
+const RESULTS = {
+  applied: [EXIT.ok, 'it took effect'],
+  lost: [EXIT.conflict, 'the key did not hold what was expected, so nothing was written'],
+  never: [EXIT.notFound, 'it has not taken effect, and never will'],
+  forgotten: [EXIT.error, 'too old to know whether it took effect; if it has not, it never will'],
+} as const;
+
+export function outcomeCommand(): KvCommand {
+  return new KvCommand('outcome', 'find out whether a LINEARIZABLE write took effect')
+    .argument('<id>', "request id from the write's result or error: VERSION@KEY")
+    .details(
+      `
+Use this after a write fails with an unknown outcome. The exit code gives the result:
+  0  the write took effect
+  4  the write was a compare-and-set whose condition failed, so nothing was written
+  3  the write did not take effect, and is now guaranteed never to
+  1  the write is too old for its outcome to be known
+
+Each key remembers its last 127 LINEARIZABLE requests for about a minute. Overwriting the value at
+another consistency level clears this history.
+
+Example:
+  kvctl outcome 01a204b392e8-0000-0424f10091728777@stock/7`,
+    )
+    .run(async (settings, id: string) => {
+      if (parseRequestId(id) === undefined) throw usageError(`"${id}" is not a request id`);
+      const outcome = await withKv(settings, (kv) => kv.outcome(id));
+      const version = 'version' in outcome ? outcome.version : undefined;
+      const told = version === undefined ? {} : { version: formatVersion(version) };
+      const [exitCode, meaning] = RESULTS[outcome.result];
+      const view = { result: outcome.result, ...told };
+      const fields = Object.entries({ ...view, means: meaning });
+      await printFields(settings.output, fields, { requestId: id, ...view });
+      process.exitCode = exitCode;
+    });
+}

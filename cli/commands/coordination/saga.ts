@@ -1,0 +1,114 @@
+import { parseRunLog, statusOf } from '../../../src/client/sagas/run-log.js';
+import type { Kv, SagaStatus } from '../../../src/index.js';
+import { withKv } from '../../options/connection.js';
+import { notFound } from '../../output/failure.js';
+import { note, printFields, printRows, type Column } from '../../output/output.js';
+import { isoTime, writtenAt } from '../../output/entry-view.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+/** A run in machine output. Documented in cli/README.md. */
+interface RunView extends Pick<SagaStatus<unknown>, 'done' | 'failed' | 'failures' | 'error'> {
+  readonly saga: string;
+  readonly id: string;
+  readonly state: SagaStatus<unknown>['state'] | 'unreadable';
+  readonly startedAt: string;
+}
+
+type ListFlags = { all?: true; limit: number; namespace?: string };
+type Row = { readonly view: RunView; readonly problem: string; readonly more: object };
+
+const COLUMNS: readonly Column<Row>[] = [
+  { title: 'SAGA', cell: ({ view }) => view.saga },
+  { title: 'RUN', cell: ({ view }) => view.id },
+  { title: 'STATE', cell: ({ view }) => view.state },
+  { title: 'STARTED', cell: ({ view }) => view.startedAt },
+  { title: 'DONE', cell: ({ view }) => view.done.join(', ') },
+  { title: 'PROBLEM', cell: ({ problem }) => problem },
+];
+
+const STATES = `
+States:
+  running     a process is executing the steps
+  undoing     a step failed permanently, and the earlier steps are being undone
+  stuck       an undo failed and is retried until it succeeds; fix the cause
+  abandoned   the process stopped responding; start one that calls the saga's resume()
+  unreadable  the run's log was overwritten; repair or delete the key shown under PROBLEM
+  done        all steps completed
+  undone      the run was rolled back`;
+
+const NAMESPACE_HELP = 'namespace in which the application defines the saga';
+
+export function sagaCommand(): KvCommand {
+  const list = new KvCommand('list', 'list unfinished runs')
+    .argument('[saga]', 'list only runs of this saga')
+    .option('--all', 'include finished runs')
+    .count('--limit <n>', 'maximum number of runs to list', 1, 100_000, 1_000)
+    .option('--namespace <prefix>', NAMESPACE_HELP)
+    .details(`${STATES}\n\nExample:\n  kvctl saga list buy --all`)
+    .run(async (settings, saga: string | undefined, options: ListFlags) => {
+      const runs: Row[] = [];
+      await withKv(settings, async (all) => {
+        const kv = all.namespace(`${options.namespace ?? ''}saga/`);
+        const prefix = saga === undefined ? '' : `${saga}/`;
+        for await (const { key } of kv.scan({ prefix, keysOnly: true })) {
+          const [name = '', kind, ...id] = Buffer.from(key).toString().split('/');
+          if (kind !== (options.all ? 'run' : 'open')) continue;
+          if (runs.length === options.limit) return note('There are more runs: raise --limit.');
+          const run = await readRun(kv, name, id.join('/'));
+          if (run !== undefined) runs.push(run);
+        }
+        if (runs.length === 0)
+          note(
+            options.all ? 'There is no run.' : 'No run is open. --all shows those that have ended.',
+          );
+      });
+      await printRows(settings.output, COLUMNS, runs, ({ view }) => view);
+    });
+  const show = new KvCommand('show', 'show one run, with its input and the results of its steps')
+    .argument('<saga>', 'name of the saga')
+    .argument('<id>', 'id of the run')
+    .option('--namespace <prefix>', NAMESPACE_HELP)
+    .details(`${STATES}\n\nExample:\n  kvctl saga show buy order-17`)
+    .run(async (settings, saga: string, id: string, options: { namespace?: string }) => {
+      const run = await withKv(settings, (kv) =>
+        readRun(kv.namespace(`${options.namespace ?? ''}saga/`), saga, id),
+      );
+      if (run === undefined) throw notFound(`the saga ${saga} has no run ${id}`);
+      const { view, more } = run;
+      const fields = [
+        ...COLUMNS.map((column) => [column.title.toLowerCase(), column.cell(run)] as const),
+        ...Object.entries(more).map(([name, value]) => [name, JSON.stringify(value)] as const),
+      ];
+      await printFields(settings.output, fields, { ...view, ...more });
+    });
+  return new KvCommand('saga', 'inspect saga runs').addCommand(list).addCommand(show);
+}
+
+/** Undefined if there is none, or if a program keeps something else under its key. */
+async function readRun(kv: Kv<Uint8Array>, saga: string, id: string): Promise<Row | undefined> {
+  const [stored, lease] = await Promise.all(
+    ['run', 'open'].map((kind) => kv.getEntry(`${saga}/${kind}/${id}`)),
+  );
+  const log = parseRunLog(stored?.value);
+  if (log === undefined) {
+    if (stored === undefined || lease === undefined) return undefined;
+    const error = `saga/${saga}/run/${id} does not hold the log of a run`;
+    const startedAt = writtenAt(stored.version);
+    const progress = { done: [], failed: undefined, failures: 0, error };
+    const view = { saga, id, state: 'unreadable', startedAt, ...progress } as const;
+    return { view, problem: error, more: { input: null, results: {} } };
+  }
+  const status = statusOf(log, lease, Date.now() + kv.cluster().clockOffsetMs);
+  const { state, input = null, done, results, failed, failures, error } = status;
+  const startedAt = isoTime(status.startedAtMs);
+  const what = failed === undefined ? 'next step' : `undo of ${log.done.at(-1)?.name}`;
+  const problems = [
+    failed && `${failed.step}: ${failed.error}`,
+    failures > 0 && `${what}, attempt ${failures}: ${error}`,
+  ];
+  return {
+    view: { saga, id, state, startedAt, done, failed, failures, error },
+    problem: problems.filter(Boolean).join('; '),
+    more: { input, results },
+  };
+}

@@ -1,0 +1,52 @@
+import { formatVersion } from '../../../src/core/records/version.js';
+import { formatMs } from '../../output/format.js';
+import { isoTime } from '../../output/entry-view.js';
+import { reported, reportNodes, type NodeReport } from '../../admin/node-reports.js';
+import { note, printRows, type Column } from '../../output/output.js';
+import { requireAllAnswered } from '../cluster/cluster.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+const COLUMNS: readonly Column<NodeReport>[] = [
+  { title: 'NODE', cell: ({ id }) => id },
+  reported('WALL CLOCK', ({ wallMs }) => isoTime(wallMs)),
+  reported('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
+  reported('HLC AHEAD', ({ hlc, wallMs }) => `${Math.max(0, hlc.wallMs - wallMs)} ms`, String),
+  reported('HLC', ({ hlc }) => formatVersion(hlc)),
+  reported('REFUSALS', ({ driftRefusals }) => driftRefusals, String),
+  { title: 'STATE', cell: ({ report }) => report?.state ?? 'unreachable' },
+];
+
+export function clockCommand(): KvCommand {
+  return new KvCommand('clock', "show each node's clock and its offset from the others")
+    .details(
+      `
+OFFSET     the node's wall clock minus the median of its peers' clocks, as measured by the node.
+           A negative offset means that its clock is behind.
+HLC AHEAD  how far the node's hybrid logical clock is ahead of its wall clock
+REFUSALS   requests rejected with CLOCK_DRIFT since the node started`,
+    )
+    .run(async (settings) => {
+      const { cluster, nodes } = await reportNodes(settings);
+      await printRows(settings.output, COLUMNS, nodes, clockView);
+      for (const { id, report } of nodes) {
+        if (report?.state === 'quarantined') note(`${id} is quarantined: ${report.reason}`);
+      }
+      note(`The cluster tolerates a clock drift of ${cluster.maxDriftMs} ms.`);
+      requireAllAnswered(nodes);
+    });
+}
+
+function clockView({ id, report, reason }: NodeReport) {
+  if (report === undefined) return { id, reachable: false, reason };
+  const { wallMs, offsetMs, hlc, driftRefusals, state } = report;
+  return {
+    id,
+    reachable: true,
+    wallMs,
+    offsetMs,
+    hlc: formatVersion(hlc),
+    hlcWallMs: hlc.wallMs,
+    driftRefusals,
+    quarantined: state === 'quarantined',
+  };
+}

@@ -1,0 +1,111 @@
+import { formatVersion } from '../../../src/core/records/version.js';
+import type {
+  ContentsReport,
+  NodeStatusReport,
+  PeerStatusReport,
+} from '../../../src/wire/messages/reports.js';
+import { printable } from '../../output/byte-text.js';
+import { formatBytes, formatCount, formatDuration, formatMs } from '../../output/format.js';
+import { isoTime } from '../../output/entry-view.js';
+import { statusOf } from '../../admin/node-reports.js';
+import {
+  printFields,
+  renderTable,
+  writeData,
+  type Column,
+  type Field,
+} from '../../output/output.js';
+import { hintedText, roundText } from '../../admin/repair-view.js';
+import { notServingFailure } from '../cluster/cluster.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+const PEER_COLUMNS: readonly Column<PeerStatusReport>[] = [
+  { title: 'PEER', cell: ({ nodeId }) => nodeId },
+  { title: 'ADDRESS', cell: ({ address }) => address },
+  {
+    title: 'STATE',
+    cell: ({ state, quarantined }) => (quarantined ? `${state}, quarantined` : state),
+  },
+  { title: 'RTT', align: 'right', cell: (peer) => measured(peer, peer.roundTripMs) },
+  { title: 'OFFSET', align: 'right', cell: (peer) => measured(peer, peer.offsetMs) },
+  { title: 'REASON', cell: ({ reason }) => reason },
+];
+
+export function nodeCommand(): KvCommand {
+  const command = new KvCommand(
+    'status',
+    'show the status of one node and its peers; exit with 5 unless it is serving',
+  )
+    .argument('[node]', 'node id or HOST:PORT (default: the first endpoint)')
+    .run(async (settings, name: string | undefined) => {
+      const { endpoint, address, through, status } = await statusOf(
+        name ?? (settings.endpoints[0] as string),
+        settings,
+      );
+      const format = settings.output ?? 'table';
+      const { peers, faults } = status;
+      const way = [...new Set([address || endpoint, through ?? endpoint])].join(', through ');
+      const fields: Field[] = [
+        ['node', `${status.nodeId} at ${way}`],
+        ['cluster', `${status.clusterName} (${status.clusterId})`],
+        ['cluster identity', status.clusterIdentity || 'not known'],
+        ['release', status.release],
+        ['state', status.reason === '' ? status.state : `${status.state}: ${status.reason}`],
+        ['up', formatDuration(status.uptimeMs)],
+        ['wall clock', isoTime(status.wallMs)],
+        ['HLC', formatVersion(status.hlc)],
+        ['writer', status.writer],
+        ['incarnation', status.incarnation],
+        ['offset', `${formatMs(status.offsetMs)} from the median of its peers`],
+        ['drift refusals', formatCount(status.driftRefusals)],
+        ['commit counter', formatCount(status.commitCounter)],
+        ['keys', contentsText(status.contents)],
+        ['writes', formatCount(status.writes)],
+        ['reads', formatCount(status.reads)],
+        ['read repairs', formatCount(status.repairs)],
+        ['hints owed', hintedText(status.hints)],
+        ['hints delivered', formatCount(status.hints.delivered)],
+        ['hints dropped', formatCount(status.hints.dropped)],
+        ['hash trees', status.repair.treesReady ? 'ready' : 'being rebuilt'],
+        ['digest', status.digest === '' ? 'not known yet' : status.digest],
+        ['partitions differing', formatCount(status.repair.partitionsDiffering)],
+        [
+          'repaired',
+          `${formatCount(status.repair.keys)} records, ${formatBytes(status.repair.bytes)}`,
+        ],
+        ['unreadable keys', formatCount(status.repair.corruptKeys)],
+        ...status.repair.rounds.map((round) => ['last compared', roundText(round)] as const),
+        ['shed', formatCount(status.shed)],
+        ['watches', formatCount(status.watches?.calls ?? 0)],
+        ['in flight', formatCount(status.inFlight)],
+        ['store', storeText(status)],
+        ['memory', formatBytes(status.memoryBytes)],
+        ...faults.map((fault) => ['injected fault', printable(fault)] as const),
+      ];
+      const view = { endpoint, through, ...status, hlc: formatVersion(status.hlc) };
+      await printFields(format, fields, view);
+      if (format === 'table' && peers.length > 0) {
+        await writeData(`\n${renderTable(PEER_COLUMNS, peers)}`);
+      }
+      const failure = notServingFailure([{ id: status.nodeId, report: status }]);
+      if (failure !== undefined) throw failure;
+    });
+  return new KvCommand('node', 'inspect a single node').addCommand(command);
+}
+
+function contentsText(contents: ContentsReport | undefined): string {
+  if (contents === undefined) return 'not known yet';
+  return `${formatCount(contents.keys)}, and ${formatCount(contents.tombstones)} tombstones of deleted ones`;
+}
+
+function storeText({ storeBytes, contents }: NodeStatusReport): string {
+  const { liveBytes, deadBytes } = contents ?? {};
+  const size = formatBytes(storeBytes);
+  if (liveBytes === undefined || deadBytes === undefined) return size;
+  return `${size}: about ${formatBytes(liveBytes)} live, ${formatBytes(deadBytes)} dead`;
+}
+
+/** Without a connection nothing is measured, and the last measurement would mislead. */
+function measured({ state }: PeerStatusReport, ms: number): string {
+  return state === 'connected' ? formatMs(ms) : '-';
+}

@@ -1,0 +1,133 @@
+import { setTimeout as sleep } from 'node:timers/promises';
+import { quantileMs, sum } from '../../../src/observe/histogram.js';
+import { NO_FAULT } from '../../../src/observe/request-log.js';
+import type { Durations, LoadStatus } from '../../../src/wire/messages/reports.js';
+import { formatBytes, formatCount, formatMs } from '../../output/format.js';
+import { reportNodes } from '../../admin/node-reports.js';
+import { figure, printRows, renderTable, writeData, type Column } from '../../output/output.js';
+import type { Settings } from '../../options/settings.js';
+import { diagnose, diagnosisText } from './doctor.js';
+import { eventLine, readEvents } from './events.js';
+import { lately, lookAgain, perSecond, type Look, type SeenMember } from '../../admin/look.js';
+import { readSlow, slowText } from './slow.js';
+import { verdictOf } from '../../admin/verdict.js';
+import { KvCommand } from '../../options/kv-command.js';
+import { asKvError } from '../../output/failure.js';
+
+const EVERY_MS = 1_000;
+const KEYS = 'n nodes   d doctor   s slow   e events   q quit';
+const CTRL_C = '\u0003';
+/** The terminal's second screen, without a cursor and without wrapping lines. */
+const ENTER = '\u001B[?1049h\u001B[?25l\u001B[?7l';
+const LEAVE = '\u001B[?7h\u001B[?25h\u001B[?1049l';
+const CLEAR = '\u001B[H\u001B[J';
+
+type Row = ReturnType<typeof rowOf>;
+
+const COLUMNS: readonly Column<Row>[] = [
+  { title: 'NODE', cell: ({ id }) => id },
+  { title: 'STATE', cell: ({ state }) => state },
+  load('REQ/S', 'requestsPerSecond', formatCount),
+  load('ERR/S', 'errorsPerSecond', formatCount),
+  load('GET P99', 'getP99Ms', formatMs),
+  load('PUT P99', 'putP99Ms', formatMs),
+  load('SYNC P99', 'syncP99Ms', formatMs),
+  load('BUSY', 'busyShare', (share) => `${Math.round(share * 100)} %`),
+  load('HINTS', 'hints', formatCount),
+  load('MEMORY', 'memoryBytes', formatBytes),
+];
+
+type View = (settings: Settings, look: Look, lines: number) => string | Promise<string>;
+
+const VIEWS: Readonly<Record<string, View>> = {
+  n: (_, look) => nodesText(look),
+  d: async (settings) => diagnosisText(await diagnose(settings)),
+  s: async (settings, look, limit) => slowText((await readSlow(settings, look, { limit })).rows),
+  e: async (settings, look, lines) =>
+    (await readEvents(settings, look)).slice(-lines).map(eventLine).join(''),
+};
+
+export function topCommand(): KvCommand {
+  return new KvCommand('top', 'show live load and latency for every node, updated once per second')
+    .details(
+      `\nKeys: ${KEYS}\nWithout a terminal, or with --output, prints a one-second sample and exits.`,
+    )
+    .run(async (settings) => {
+      const { output = 'table' } = settings;
+      const first = await reportNodes(settings);
+      if (!settings.output && process.stdout.isTTY && process.stdin.isTTY)
+        return live(settings, first);
+      await sleep(EVERY_MS);
+      const look = await lookAgain(settings, first);
+      if (output === 'table') await writeData(nodesText(look));
+      else await printRows(output, COLUMNS, look.nodes.map(rowOf));
+    });
+}
+
+async function live(settings: Settings, first: Look): Promise<never> {
+  let look = first;
+  let view = VIEWS['n'] as View;
+  let wake: (() => void) | undefined;
+  process.on('exit', () => process.stdout.write(LEAVE));
+  for (const signal of ['SIGTERM', 'SIGINT']) process.on(signal, () => process.exit());
+  process.stdin.setRawMode(true).setEncoding('utf8');
+  process.stdin.on('data', (key: string) => {
+    if (key.includes('q') || key.includes(CTRL_C)) process.exit();
+    view = VIEWS[key.charAt(0)] ?? view;
+    wake?.();
+  });
+  await writeData(ENTER);
+  for (;;) {
+    const due = new Promise<void>((resolve) => {
+      wake = resolve;
+      setTimeout(resolve, EVERY_MS);
+    });
+    const lines = Math.max((process.stdout.rows || 24) - 2, 1);
+    let text: string;
+    try {
+      look = await lookAgain(settings, look);
+      text = await view(settings, look, lines);
+    } catch (error) {
+      text = asKvError(error).message;
+    }
+    await writeData(`${CLEAR}${KEYS}\n\n${text.split('\n', lines).join('\n')}`);
+    await due;
+  }
+}
+
+function nodesText(look: Look): string {
+  return `${verdictOf(look)}\n${renderTable(COLUMNS, look.nodes.map(rowOf))}`;
+}
+
+const timesOf = (name: string) => (status: LoadStatus) =>
+  status.durations.filter(({ operation }) => operation === name).map(({ took }) => took);
+
+/** The figures of a node between two looks. */
+export function rowOf(node: SeenMember) {
+  const { id, report } = node;
+  const p99Of = (pick: (of: LoadStatus) => Durations[]) => quantileMs(lately(node, pick), 0.99);
+  const rateOf = (counts: (code: string) => boolean) =>
+    perSecond(node, ({ requests }) =>
+      sum(requests.map(({ code, count }) => (counts(code) ? count : 0))),
+    );
+  return {
+    id,
+    state: report?.state ?? 'unreachable',
+    requestsPerSecond: rateOf(() => true),
+    errorsPerSecond: rateOf((code) => !NO_FAULT.has(code)),
+    getP99Ms: p99Of(timesOf('get')),
+    putP99Ms: p99Of(timesOf('put')),
+    syncP99Ms: p99Of(({ disk }) => [disk.sync]),
+    busyShare: perSecond(node, ({ resources }) => resources.loopBusyMs / 1_000),
+    hints: report && sum(report.hints.owed.map(({ keys }) => keys)),
+    memoryBytes: report?.memoryBytes,
+  };
+}
+
+function load(
+  title: string,
+  field: Exclude<keyof Row, 'id' | 'state'>,
+  format: (value: number) => string,
+): Column<Row> {
+  return figure(title, ({ [field]: value }) => (value === undefined ? '-' : format(value)));
+}

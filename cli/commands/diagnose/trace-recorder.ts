@@ -1,0 +1,46 @@
+import { randomBytes } from 'node:crypto';
+import type { TraceApi, TraceContext, TraceSpan } from '../../../src/client/options.js';
+import type { Span } from '../../../src/wire/messages/reports.js';
+
+const PARENT = Symbol('parent');
+
+/** As much of OpenTelemetry as the SDK needs. Everything is sampled, and is part of one trace. */
+export class TraceRecorder implements TraceApi {
+  readonly traceId = randomBytes(16).toString('hex');
+  /** The spans that have ended. */
+  readonly spans: Span[] = [];
+  readonly #root = this.#start('', '', {});
+
+  getActiveSpan(): TraceSpan {
+    return this.#root;
+  }
+
+  setSpan(context: TraceContext, span: TraceSpan): TraceContext {
+    return context.setValue(PARENT, span.spanContext().spanId);
+  }
+
+  getTracer(): ReturnType<TraceApi['getTracer']> {
+    return {
+      startSpan: (name, { attributes }, context) =>
+        this.#start(name, (context?.getValue(PARENT) as string | undefined) ?? '', attributes),
+    };
+  }
+
+  #start(name: string, parentId: string, attributes: Record<string, string | number>): TraceSpan {
+    const { traceId } = this;
+    const spanId = randomBytes(8).toString('hex');
+    const beganMs = performance.now();
+    const texts = Object.fromEntries(Object.entries(attributes).map(([key, to]) => [key, `${to}`]));
+    const span = { traceId, spanId, parentId, name, node: 'kvctl', error: '', texts, numbers: {} };
+    return {
+      spanContext: () => ({ traceId, spanId, traceFlags: 1 }),
+      updateName: (to) => (span.name = to),
+      setAttribute: (key, value) => (texts[key] = value),
+      setStatus: ({ message = '' }) => (span.error = message),
+      end: () => {
+        const atMs = performance.timeOrigin + beganMs;
+        this.spans.push({ ...span, atMs, tookMs: performance.now() - beganMs, kind: 'CLIENT' });
+      },
+    };
+  }
+}

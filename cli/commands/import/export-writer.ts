@@ -1,0 +1,141 @@
+import { isUtf8 } from 'node:buffer';
+import { decodeText } from '../../../src/client/codec.js';
+import { formatVersion } from '../../../src/core/records/version.js';
+import type { Entry } from '../../../src/index.js';
+import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
+import { isoTime } from '../../output/entry-view.js';
+import { refusal, type CommandFailure } from '../../output/failure.js';
+import { compactJson, memberTexts, parseJson } from '../../input/json-text.js';
+import type { RecordFormat } from '../../input/record-reader.js';
+
+export interface ExportWriter {
+  /** Throws if the format cannot represent the entry: an export is complete, or it fails. */
+  entry(entry: Entry<Uint8Array>): string;
+  /** The text after the last entry. */
+  end(): string;
+}
+
+export interface ExportPlan {
+  readonly format: RecordFormat;
+  /** Write only values, which must be JSON, as those from `import --key` are. */
+  readonly valuesOnly: boolean;
+  /** Columns of CSV with `valuesOnly`. Undefined: the fields of the first record. */
+  readonly columns: readonly string[] | undefined;
+  /** Separator of CSV cells, one of those that import detects. */
+  readonly separator: string;
+}
+
+export function createExportWriter(plan: ExportPlan): ExportWriter {
+  const text = plan.valuesOnly ? valueText : entryText;
+  if (plan.format === 'json') return arrayWriter(text);
+  if (plan.format === 'csv') return plan.valuesOnly ? recordTable(plan) : entryTable(plan);
+  return { entry: (entry) => `${text(entry)}\n`, end: () => '' };
+}
+
+export function entryText({ key, value, version, expiresAtMs }: Entry<Uint8Array>): string {
+  const expiresAt = expiresAtMs === undefined ? undefined : isoTime(expiresAtMs);
+  const texts = { key: bytesToJson(key), value: bytesToJson(value) };
+  return JSON.stringify({ ...texts, version: formatVersion(version), expiresAt });
+}
+
+function valueText(entry: Entry<Uint8Array>): string {
+  const text = decodeText(entry.value);
+  if (text === undefined || !parseJson(text).ok) {
+    throw notExportable(entry, 'is not JSON', 'Export without --values.');
+  }
+  return compactJson(text);
+}
+
+export function arrayWriter<E>(text: (entry: E) => string) {
+  let isFirst = true;
+  return {
+    entry(entry: E) {
+      const before = isFirst ? '[\n' : ',\n';
+      isFirst = false;
+      return before + text(entry);
+    },
+    end: () => (isFirst ? '[]\n' : '\n]\n'),
+  };
+}
+
+function entryTable({ separator }: ExportPlan): ExportWriter {
+  const names = csvRow(['key', 'value', 'version', 'expiresAt'], separator);
+  let isFirst = true;
+  return {
+    entry(entry) {
+      const text = decodeText(entry.value);
+      if (text === undefined || !isUtf8(entry.key)) {
+        throw notExportable(entry, 'is not text', 'CSV holds only text; use --format jsonl.');
+      }
+      const header = isFirst ? names : '';
+      isFirst = false;
+      const { keyText, version, expiresAtMs } = entry;
+      const expiresAt = expiresAtMs === undefined ? '' : isoTime(expiresAtMs);
+      return header + csvRow([keyText, text, formatVersion(version), expiresAt], separator);
+    },
+    end: () => (isFirst ? names : ''),
+  };
+}
+
+/** Writes records as CSV rows. A field without a column would be lost, so it is refused. */
+function recordTable(plan: ExportPlan): ExportWriter {
+  const { separator } = plan;
+  let { columns } = plan;
+  let isFirst = true;
+  return {
+    entry(entry) {
+      const text = decodeText(entry.value) ?? '';
+      const parsed = parseJson(text);
+      const record = parsed.ok && parsed.value;
+      if (typeof record !== 'object' || record === null || Array.isArray(record)) {
+        throw notExportable(entry, 'is not a JSON object', 'Use --format jsonl.');
+      }
+      const fields = record as Record<string, unknown>;
+      columns ??= Object.keys(fields);
+      const known = columns;
+      const extra = Object.keys(fields).find((name) => !known.includes(name));
+      if (extra !== undefined) {
+        throw notExportable(
+          entry,
+          `has a field "${extra}", for which there is no column`,
+          'Name all columns with --columns, or use --format jsonl.',
+        );
+      }
+      const written = memberTexts(compactJson(text));
+      const cells = known.map((name) => {
+        const value = Object.hasOwn(fields, name) ? fields[name] : undefined;
+        if (value === undefined || value === null) return '';
+        return typeof value === 'string' ? value : (written.get(name) as string);
+      });
+      // Import and spreadsheets skip a row of blanks, unless it is in quotes.
+      const quoted = cells.every((cell) => cell.trim() === '');
+      const before = isFirst ? csvRow(known, separator, ODD_NAME) : '';
+      isFirst = false;
+      return before + csvRow(cells, separator, quoted ? /^/ : undefined);
+    },
+    end: () => (isFirst && columns !== undefined ? csvRow(columns, separator, ODD_NAME) : ''),
+  };
+}
+
+/**
+ * Column names that need quotes, because import would misread the header without them. Another
+ * separator, blanks around a name and an empty name each have a meaning there.
+ */
+const ODD_NAME = /[;|\t]|^\s|\s$|^$/;
+
+/** Formats a row. Cells that need quotes get them, and so do cells that match `quoted`. */
+function csvRow(cells: readonly string[], separator: string, quoted = NEEDS_QUOTES): string {
+  const texts = cells.map((cell) =>
+    quoted.test(cell) || NEEDS_QUOTES.test(cell) || cell.includes(separator)
+      ? `"${cell.replaceAll('"', '""')}"`
+      : cell,
+  );
+  return `${texts.join(separator)}\n`;
+}
+
+const NEEDS_QUOTES = /[",\r\n]/;
+
+function notExportable(entry: Entry<Uint8Array>, problem: string, advice: string): CommandFailure {
+  const message = `the value of ${bytesToDisplay(entry.key)} ${problem}`;
+  return refusal('NOT_EXPORTABLE', message, advice);
+}

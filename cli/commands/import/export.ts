@@ -1,0 +1,116 @@
+import type { Entry } from '../../../src/index.js';
+import { withKv } from '../../options/connection.js';
+import { formatDuration, formatItems } from '../../output/format.js';
+import { createExportWriter, type ExportWriter } from './export-writer.js';
+import { usageError } from '../../output/failure.js';
+import { note, writeData } from '../../output/output.js';
+import { OutputFile } from '../../output/output-file.js';
+import { Progress } from '../../output/progress.js';
+import { extensionOf, RECORD_FORMATS, type RecordFormat } from '../../input/record-reader.js';
+import { keyArgument, keyHexOption } from '../../options/settings.js';
+import { interrupted, interruption } from '../../process/interruption.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+interface ExportOptions {
+  readonly prefix?: string;
+  readonly keyHex?: true;
+  readonly values?: true;
+  readonly format?: RecordFormat;
+  readonly columns?: string;
+  readonly separator?: string;
+  readonly bom?: true;
+}
+
+const SEPARATORS = [',', ';', '|', 'tab'];
+/** Text is collected to this length before it is written. */
+const PIECE_CHARACTERS = 64 * 1024;
+
+export function exportCommand(): KvCommand {
+  return new KvCommand('export', 'export keys and values to a JSON or CSV file')
+    .argument('[file]', 'output file, or - for standard output (the default)')
+    .option('--prefix <prefix>', 'export only keys with this prefix')
+    .addOption(keyHexOption())
+    .option('--values', 'export only the values, which must be JSON')
+    .choice(
+      '--format <format>',
+      'output format (default: based on the file name, otherwise jsonl)',
+      RECORD_FORMATS,
+    )
+    .option(
+      '--columns <names>',
+      'CSV columns for --values (default: the fields of the first record)',
+    )
+    .choice('--separator <character>', 'CSV field separator (default: ,)', SEPARATORS)
+    .option('--bom', 'start CSV with a byte order mark, which Excel needs for non-ASCII text')
+    .details(
+      `
+Writes {"key": ..., "value": ..., "version": ...} for each key, in key order, in a form that kvctl
+import can read. Values that expire also have "expiresAt", except with --values. Reads at QUORUM by
+default. The output file appears only when the export is complete.
+
+Examples:
+  kvctl export backup.jsonl
+  kvctl export --prefix city/ --values cities.json
+  kvctl export --prefix user/ --values --bom --separator ';' users.csv
+  kvctl export | gzip > backup.jsonl.gz`,
+    )
+    .run(async (settings, file: string | undefined, options: ExportOptions) => {
+      if (options.columns !== undefined && options.values !== true) {
+        throw usageError('--columns goes with --values');
+      }
+      const format =
+        options.format ?? RECORD_FORMATS.find((each) => each === extensionOf(file)) ?? 'jsonl';
+      if (format !== 'csv' && (options.bom === true || options.separator !== undefined)) {
+        throw usageError(
+          '--bom and --separator go with CSV: name the file .csv, or add --format csv',
+        );
+      }
+      const writer = createExportWriter({
+        format,
+        valuesOnly: options.values === true,
+        columns: options.columns?.split(','),
+        separator: options.separator === 'tab' ? '\t' : (options.separator ?? ','),
+      });
+      const prefix = options.prefix ? keyArgument(options.prefix, options.keyHex) : undefined;
+      await withKv(settings, async (kv) => {
+        // Connecting comes first, so that a wrong endpoint leaves the disk untouched.
+        const output = file === undefined || file === '-' ? undefined : await OutputFile.open(file);
+        using stopped = interruption('once');
+        const { signal } = stopped;
+        try {
+          const entries = kv.scan({ prefix, consistency: settings.consistency, signal });
+          const write = (text: string) =>
+            output === undefined ? writeData(text) : output.write(text);
+          if (options.bom === true) await write('\ufeff');
+          const beganMs = performance.now();
+          const keys = await writeAll(entries, writer, write);
+          await output?.commit();
+          note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now() - beganMs)}`);
+        } catch (error) {
+          await output?.abandon();
+          throw signal.aborted ? interrupted(`${signal.reason}: stopped`) : error;
+        }
+      });
+    });
+}
+
+/** Returns the number of keys. */
+async function writeAll(
+  entries: AsyncIterable<Entry<Uint8Array>>,
+  writer: ExportWriter,
+  write: (text: string) => Promise<unknown> | undefined,
+): Promise<number> {
+  using progress = new Progress({ verb: 'exported', items: 'keys' });
+  let keys = 0;
+  let piece = '';
+  for await (const entry of entries) {
+    piece += writer.entry(entry);
+    keys++;
+    if (piece.length < PIECE_CHARACTERS) continue;
+    await write(piece);
+    piece = '';
+    progress.update(keys);
+  }
+  await write(piece + writer.end());
+  return keys;
+}

@@ -1,0 +1,20 @@
+import { checkExpiry } from '../../../src/core/records/expiry.js';
+import { ZERO_VERSION } from '../../../src/core/records/version.js';
+import type { Kv } from '../../../src/index.js';
+import type { Preview } from '../../output/preview.js';
+import type { PutTarget } from './import-pump.js';
+
+/** Takes the puts of `--dry-run`. It refuses what the cluster would, and lists the others. */
+export function previewTarget(kv: Kv<Uint8Array>, preview: Preview): PutTarget {
+  const { clockOffsetMs } = kv.cluster();
+  return {
+    async put(key, value, expiry) {
+      if (expiry !== undefined && 'expiresAtMs' in expiry) {
+        const now = { ...ZERO_VERSION, wallMs: Math.floor(Date.now() + clockOffsetMs) };
+        const refused = checkExpiry(now, expiry.expiresAtMs);
+        if (refused !== undefined) throw refused;
+      }
+      await preview.try(kv, { type: 'put', key, value });
+    },
+  };
+}

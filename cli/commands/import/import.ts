@@ -1,0 +1,279 @@
+import { InvalidArgumentError } from 'commander';
+import { BrokenInput, IMPORTING_AGAIN } from '../../input/broken-input.js';
+import { printable } from '../../output/byte-text.js';
+import { withKv } from '../../options/connection.js';
+import { formatCount, formatDuration, formatItems, perSecondOf } from '../../output/format.js';
+import { EXIT, usageError } from '../../output/failure.js';
+import { FOREIGN_STORES } from '../../input/foreign-export.js';
+import { openInput } from '../../input/input.js';
+import { neededFields, planText, type ImportPlan } from './import-entry.js';
+import { ImportProgress, rejectionLines } from './import-progress.js';
+import { checkExpiryFields, runImport } from './import-run.js';
+import { parseKeyTemplate } from './key-template.js';
+import { expiringTarget, leasePlanOf, leaseWarning, type LeaseOptions } from './leased-keys.js';
+import { note, printFields, type Format } from '../../output/output.js';
+import { dryRunOption, Preview, TRIES_AT_ONCE } from '../../output/preview.js';
+import { previewTarget } from './import-preview.js';
+import { expiryFieldArgument, type ExpiryField } from './record-expiry.js';
+import { RECORD_FORMATS, type RecordFormat } from '../../input/record-reader.js';
+import { identityOf } from './resume-point.js';
+import { durationOption, encodingOption, ttlArgument } from '../../options/settings.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+interface ImportOptions extends LeaseOptions {
+  readonly key?: string;
+  readonly value?: string;
+  readonly format?: RecordFormat;
+  readonly encoding?: string;
+  readonly separator?: string;
+  readonly concurrency: number;
+  readonly giveUp: number;
+  readonly ttlField?: ExpiryField;
+  readonly expiresField?: ExpiryField;
+  readonly dryRun?: true;
+  readonly rejects?: string;
+  readonly resumeFile?: string;
+  readonly restart?: true;
+}
+
+const warn = (line: string) => note(`warning: ${line}`);
+
+export function importCommand(): KvCommand {
+  return new KvCommand('import', 'import records from JSON lines, a JSON array or CSV')
+    .argument('[file]', 'input file, or - for standard input (the default)')
+    .option(
+      '--key <template>',
+      "template that builds each key from the record's fields (see below)",
+    )
+    .option('--value <field>', 'store this field instead of the whole record')
+    .choice(
+      '--format <format>',
+      'input format (default: based on the file name or first character)',
+      RECORD_FORMATS,
+    )
+    .addOption(encodingOption())
+    .option(
+      '--separator <character>',
+      'CSV field separator: , ; | or tab (default: detected from the header)',
+      separatorArgument,
+    )
+    .choice(
+      '--from <store>',
+      'import the output of "etcdctl get -w json" or "consul kv export"; use etcd-keys if it has no values',
+      FOREIGN_STORES,
+    )
+    .count('--concurrency <n>', 'number of puts in flight, 1 to 4096', 1, 4_096, 2_048)
+    .addOption(durationOption('--give-up', 'stop after retrying a record for this long', '60s'))
+    .option(
+      '--ttl <duration>',
+      'TTL for all records that have no expiry of their own, such as 30s, 12h or 7d',
+      ttlArgument,
+    )
+    .option('--lease-ttl <duration>', 'TTL for only the keys that had a lease in etcd', ttlArgument)
+    .option('--skip-leased', 'leave out the keys that had a lease in etcd')
+    .option(
+      '--only-leased',
+      'after an earlier import, add --lease-ttl to the leased keys that are unchanged, and write nothing else',
+    )
+    .option(
+      '--ttl-field <field[:unit]>',
+      "read each record's TTL from this field; numbers need a unit, as in ttl:s",
+      expiryFieldArgument('ttl'),
+    )
+    .option(
+      '--expires-field <field[:unit]>',
+      "read each record's expiry time from this field: ISO 8601, or a Unix timestamp if you add a unit",
+      expiryFieldArgument('expires'),
+    )
+    .addOption(dryRunOption())
+    .option('--rejects <file>', 'write rejected records to this file, as JSON lines')
+    .option('--resume-file <file>', 'checkpoint file (default: FILE.quorate-resume)')
+    .option('--restart', 'ignore the checkpoint and start from the beginning')
+    .details(
+      `
+In --key, {name} inserts a field, {place.name} a nested field, and {{ a literal brace. The value is
+the whole record as JSON. A record is rejected if a key field is missing; an empty field causes a
+warning. If two records have the same key, the later one wins.
+
+Without --key, records must be in export format: {"key": ..., "value": ...}, optionally with
+"expiresAt" or "ttl": "30s". Expired records are counted but not stored, and -1 means no expiry.
+Each unused field causes one warning, even with --dry-run.
+
+The format, separator and encoding are detected from the start of the file. If they are ambiguous,
+nothing is stored and the error says which option to pass. The CSV header is the first line that
+contains all fields of --key; any title lines above it are skipped.
+
+To resume an interrupted import, run the same command again. Exits with 1 if records were rejected
+or the import stopped early.
+
+Examples:
+  kvctl import cities.json --key 'city/{country}/{name}/{lat},{lng}'
+  kvctl export --prefix city/ | kvctl --endpoints other:7101 import
+  kvctl import users.csv --key 'user/{id}' --value email
+  kvctl import sessions.jsonl --key 'session/{id}' --ttl 12h
+  kvctl import kunden.csv --key 'customer/{Nr}' --encoding windows-1252
+  kvctl import tokens.csv --key 'token/{id}' --expires-field expiration:s --dry-run
+  etcdctl get '' --prefix -w json | kvctl import --from etcd --lease-ttl 10m`,
+    )
+    .run(async (settings, file: string | undefined, options: ImportOptions) => {
+      const plan = planOf(options);
+      const input = openInput(file, 'name a file to import, or pipe one in');
+      const preview = options.dryRun && new Preview(settings.output);
+      const beside = input.path === '-' ? undefined : `${input.path}.quorate-resume`;
+      const resumeFile = options.resumeFile ?? beside;
+      const progress = new ImportProgress({
+        input: identityOf(input.path, input.stats),
+        plan: planText(plan) + readingText(options),
+        resumeFile,
+        rejectsFile: options.rejects,
+        isDryRun: options.dryRun === true,
+        isRestart: options.restart === true,
+      });
+      if (progress.resumedAfter > 0) {
+        note(`Continuing after record ${formatCount(progress.resumedAfter)} (from ${resumeFile}).`);
+      }
+      if (plan.ttlMs !== undefined && isDump(options)) warn(ttlWarning(options));
+      const beganMs = performance.now();
+      const { format, encoding, separator, from, giveUp: giveUpMs } = options;
+      const readsKeys = options.dryRun ?? options.onlyLeased;
+      const concurrency = Math.min(options.concurrency, readsKeys ? TRIES_AT_ONCE : Infinity);
+      const source = { format, encoding, separator, from, fields: neededFields(plan) };
+      try {
+        await checkExpiryFields(input, plan, source);
+        await withKv(settings, (kv) => {
+          const plain = preview ? previewTarget(kv, preview) : kv;
+          const target = options.onlyLeased ? expiringTarget(kv, preview) : plain;
+          return runImport(target, input, plan, { source, concurrency, giveUpMs }, progress);
+        });
+      } catch (error) {
+        if (!preview) noteHowFar(progress, resumeFile, error);
+        throw error;
+      } finally {
+        progress.close();
+        noteProblems(progress, options);
+      }
+      if (preview && progress.expired > 0)
+        note(`It would skip ${formatItems(progress.expired, 'expired record')}.`);
+      await (preview?.end() ?? printReport(settings.output, progress, performance.now() - beganMs));
+      if (progress.leased > 0 && plan.leases === undefined && plan.ttlMs === undefined)
+        note(leaseWarning(progress.leased, preview !== undefined));
+      if (progress.rejected > 0) process.exitCode = EXIT.error;
+    });
+}
+
+function planOf(options: ImportOptions): ImportPlan {
+  const { key, value, from, ttl, ttlField, expiresField } = options;
+  const expiryFields = [ttlField, expiresField].filter((field) => field !== undefined);
+  if (value !== undefined && key === undefined) throw usageError('--value goes with --key');
+  if (from !== undefined && key !== undefined)
+    throw usageError('--key does not go with --from, which keeps the keys as they are');
+  if (from !== undefined && expiryFields.length > 0)
+    throw usageError(
+      '--ttl-field and --expires-field do not go with --from, whose records have no expiry',
+    );
+  return {
+    key: key === undefined ? undefined : parseKeyTemplate(key, warn),
+    valueField: value?.split('.'),
+    ttlMs: ttl,
+    expiryFields,
+    leases: leasePlanOf(options),
+  };
+}
+
+/** Whether the input is the dump of a store, in which a key without an expiry is meant to stay. */
+function isDump({ key, value, ttlField, expiresField }: ImportOptions): boolean {
+  return key === undefined || value === 'value' || (ttlField ?? expiresField) !== undefined;
+}
+
+function ttlWarning({ from, leaseTtl }: ImportOptions): string {
+  const isEtcd = from !== undefined && from !== 'consul';
+  const instead =
+    isEtcd && leaseTtl === undefined
+      ? ' To expire only the keys that had a lease, give --lease-ttl instead.'
+      : '';
+  return `--ttl covers all keys that get no other expiry, so permanent keys will expire too.${instead} To undo it, import again without --ttl. ${IMPORTING_AGAIN}`;
+}
+
+/** Says what an import has done before this error stopped it. */
+function noteHowFar(
+  progress: ImportProgress,
+  resumeFile: string | undefined,
+  error: unknown,
+): void {
+  if (progress.isSaved) {
+    note(
+      `Done so far: ${formatItems(progress.records, 'record')}. To continue there, run the same command again (progress is in ${resumeFile}).`,
+    );
+  } else if (progress.stored > 0) {
+    const canGoOn = resumeFile === undefined && !(error instanceof BrokenInput);
+    const again = canGoOn
+      ? ' With --resume-file, the next import could continue after an interruption.'
+      : '';
+    note(`Stored before the error: ${formatItems(progress.stored, 'record')}.${again}`);
+  } else if (error instanceof BrokenInput) {
+    note('Nothing was stored.');
+  }
+}
+
+/**
+ * The options that change how the input is read. They are part of a resume point, so that an import
+ * continues only with the same ones. Without any the text is empty, as in resume files of earlier
+ * releases.
+ */
+function readingText({ encoding, separator, from }: ImportOptions): string {
+  return Object.entries({ encoding, separator, from })
+    .map(([name, value]) => (value === undefined ? '' : ` --${name} ${value}`))
+    .join('');
+}
+
+function separatorArgument(text: string): string {
+  const separator = text === 'tab' || text === '\\t' ? '\t' : text;
+  if (separator.length === 1 && !/["\r\n]/.test(separator)) return separator;
+  throw new InvalidArgumentError('It must be one character, or "tab".');
+}
+
+/** Documented in cli/README.md. `rejected` includes the runs that this one continues. */
+function printReport(format: Format, progress: ImportProgress, durationMs: number): Promise<void> {
+  const { stored, rejected, expired, skipped, duplicates, resumedAfter } = progress;
+  const view = {
+    stored,
+    rejected,
+    expired,
+    skipped,
+    duplicates: duplicates.count,
+    duplicatesAreMore: duplicates.isFull,
+    resumedAfter,
+    durationMs: Math.round(durationMs),
+    perSecond: perSecondOf(stored, durationMs),
+  };
+  const fields = Object.entries({
+    stored: formatCount(stored),
+    rejected: formatCount(rejected),
+    ...(expired > 0 && { 'had expired': formatCount(expired) }),
+    ...(skipped > 0 && { skipped: formatCount(skipped) }),
+    'duplicate keys': `${duplicates.isFull ? 'at least ' : ''}${formatCount(duplicates.count)}`,
+    'resumed after': formatCount(resumedAfter),
+    took: formatDuration(view.durationMs),
+    rate: `${formatCount(view.perSecond)}/s`,
+  });
+  return printFields(format, fields, view);
+}
+
+function noteProblems(
+  { rejected, firstRejections, duplicates }: ImportProgress,
+  { rejects: file, dryRun }: ImportOptions,
+): void {
+  for (const line of rejectionLines(firstRejections)) note(printable(line));
+  if (rejected > firstRejections.length) {
+    const where =
+      file === undefined || dryRun
+        ? `To get all of them in a file, give --rejects FILE${dryRun ? ' without --dry-run' : ''}`
+        : `All of them are in ${file}`;
+    note(`${formatCount(rejected)} records were rejected. ${where}.`);
+  }
+  for (const { line, key } of duplicates.first) {
+    note(
+      `duplicate: line ${line}: an earlier record has the key ${key} too; the later record wins`,
+    );
+  }
+}

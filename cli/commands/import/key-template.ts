@@ -1,0 +1,92 @@
+import { usageError } from '../../output/failure.js';
+import { atPath, fieldText, mayLoseDigits, numberText } from '../../input/json-text.js';
+
+/**
+ * A parsed template such as `city/{country}/{name}`. Texts and fields alternate, and a text comes
+ * first and last.
+ */
+export interface KeyTemplate {
+  readonly source: string;
+  readonly texts: readonly string[];
+  /** Each field is a path of names: `{place.name}` is the field `name` of the field `place`. */
+  readonly fields: readonly (readonly string[])[];
+  onEmptyField(field: string, key: string): void;
+}
+
+export type RenderedKey =
+  { readonly ok: true; readonly key: string } | { readonly ok: false; readonly reason: string };
+
+/**
+ * Parses a template. `{{` and `}}` are literal braces. Refuses a lone brace, an empty field name,
+ * and a template without fields.
+ */
+export function parseKeyTemplate(source: string, warn?: (line: string) => void): KeyTemplate {
+  const texts: string[] = [''];
+  const fields: string[][] = [];
+  const pattern = /\{\{|\}\}|\{([^{}]*)\}|[{}]|[^{}]+/g;
+  for (const [token, field] of source.matchAll(pattern)) {
+    if (field !== undefined) {
+      if (field === '') throw usageError('--key: {} names no field');
+      fields.push(field.split('.'));
+      texts.push('');
+    } else if (token === '{' || token === '}') {
+      throw usageError(
+        `--key: a lone ${token} in "${source}"`,
+        `Write a field as {name}, and the brace itself as ${token}${token}.`,
+      );
+    } else {
+      texts[texts.length - 1] += token === '{{' ? '{' : token === '}}' ? '}' : token;
+    }
+  }
+  if (fields.length === 0) {
+    throw usageError(
+      `--key: "${source}" has no {field}, so all records would have one key`,
+      "Example: --key 'city/{country}/{name}'",
+    );
+  }
+  const told = new Set<string>();
+  const onEmptyField = (field: string, key: string): void => {
+    if (told.has(field)) return;
+    told.add(field);
+    warn?.(`field "${field}" is empty in some records, which get keys like ${JSON.stringify(key)}`);
+  };
+  return { source, texts, fields, onEmptyField };
+}
+
+/**
+ * The key of a record, or why it has none: a field is missing, null, an object or an array. `json`
+ * is the text of the record, for digits of long numbers that JSON.parse has lost.
+ */
+export function renderKey(template: KeyTemplate, record: unknown, json: string): RenderedKey {
+  let key = template.texts[0] as string;
+  let empty: string[] | undefined;
+  for (let at = 0; at < template.fields.length; at++) {
+    const path = template.fields[at] as readonly string[];
+    const value = fieldOf(record, path);
+    if (value === undefined) return { ok: false, reason: `has no field "${path.join('.')}"` };
+    if (value === null || typeof value === 'object') {
+      const kind = value === null ? 'null' : Array.isArray(value) ? 'an array' : 'an object';
+      return { ok: false, reason: `field "${path.join('.')}" is ${kind}, not part of a key` };
+    }
+    const text =
+      typeof value === 'string'
+        ? value
+        : typeof value === 'number' && mayLoseDigits(json)
+          ? numberText(value, fieldText(json, path) ?? '')
+          : JSON.stringify(value);
+    if (text === '') (empty ??= []).push(path.join('.'));
+    key += text + (template.texts[at + 1] as string);
+  }
+  if (empty !== undefined) for (const field of empty) template.onEmptyField(field, key);
+  return { ok: true, key };
+}
+
+export function fieldOf(record: unknown, path: readonly string[]): unknown {
+  return atPath(record, path, ownField);
+}
+
+function ownField(value: unknown, name: string): unknown {
+  return typeof value === 'object' && value !== null && Object.hasOwn(value, name)
+    ? (value as Record<string, unknown>)[name]
+    : undefined;
+}

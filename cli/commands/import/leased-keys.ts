@@ -1,0 +1,75 @@
+import type { Kv } from '../../../src/index.js';
+import { usageError } from '../../output/failure.js';
+import { formatItems } from '../../output/format.js';
+import type { Preview } from '../../output/preview.js';
+import type { ForeignStore } from '../../input/foreign-export.js';
+import { SKIPPED, type PutTarget } from './import-pump.js';
+
+/** What an import does with the keys that had a lease in etcd. An export has no lease's TTL. */
+export type LeasePlan =
+  | { readonly kind: 'skip' }
+  /** `expire-only` changes no value, and no other key. It follows an import without a plan. */
+  | { readonly kind: 'expire' | 'expire-only'; readonly ttlMs: number };
+
+export interface LeaseOptions {
+  readonly from?: ForeignStore;
+  readonly ttl?: number;
+  readonly leaseTtl?: number;
+  readonly skipLeased?: true;
+  readonly onlyLeased?: true;
+}
+
+/** Undefined: leased keys are imported like the others. Throws if the options contradict. */
+export function leasePlanOf(options: LeaseOptions): LeasePlan | undefined {
+  const { from, ttl, leaseTtl, skipLeased, onlyLeased } = options;
+  if (onlyLeased && (leaseTtl === undefined || ttl !== undefined))
+    throw usageError('--only-leased needs --lease-ttl, and does not go with --ttl');
+  if (leaseTtl === undefined && !skipLeased) return undefined;
+  if (from === undefined || from === 'consul')
+    throw usageError('--lease-ttl and --skip-leased go with --from etcd');
+  if (leaseTtl === undefined) return { kind: 'skip' };
+  if (skipLeased) throw usageError('give either --lease-ttl or --skip-leased');
+  return { kind: onlyLeased ? 'expire-only' : 'expire', ttlMs: leaseTtl };
+}
+
+/** The options of the plan, for a resume point. */
+export function leasePlanText(plan: LeasePlan | undefined): string {
+  if (plan === undefined) return '';
+  if (plan.kind === 'skip') return ' --skip-leased';
+  return ` --lease-ttl ${plan.ttlMs}ms${plan.kind === 'expire-only' ? ' --only-leased' : ''}`;
+}
+
+export function isSkipped(plan: LeasePlan | undefined, isLeased: boolean): boolean {
+  return plan?.kind === (isLeased ? 'skip' : 'expire-only');
+}
+
+/**
+ * Says how to expire the leased keys. After a real import the keys exist, and applications may
+ * have written since, so neither skipping them nor importing all keys again is right.
+ */
+export function leaseWarning(leasedKeys: number, isDryRun: boolean): string {
+  const keys = `warning: ${formatItems(leasedKeys, 'key')} had a lease in etcd, and will not expire here.`;
+  const firstImport =
+    '--lease-ttl 10m to expire only such keys, or --skip-leased to leave them out';
+  return isDryRun
+    ? `${keys} Give ${firstImport}.`
+    : `${keys} To expire only those, repeat the command with --lease-ttl 10m --only-leased, which leaves alone all other keys, and those that have changed since. For a first import, give ${firstImport}.`;
+}
+
+/** Takes the puts of `--only-leased`: it adds the TTL to a key that is still as it was imported. */
+export function expiringTarget(kv: Kv<Uint8Array>, preview: Preview | undefined): PutTarget {
+  return {
+    async put(key, value, expiry) {
+      const entry = await kv.getEntry(key, { consistency: 'QUORUM' });
+      if (entry === undefined || entry.expiresAtMs !== undefined) return SKIPPED;
+      if (Buffer.compare(entry.value, value) !== 0) return SKIPPED;
+      if (preview !== undefined) return preview.add([{ change: 'overwrite', key }]);
+      const { swapped } = await kv.cas(
+        key,
+        { expect: { version: entry.version }, ...expiry },
+        value,
+      );
+      return swapped ? undefined : SKIPPED;
+    },
+  };
+}

@@ -1,0 +1,57 @@
+import { renameSync, writeFileSync, type Stats } from 'node:fs';
+import * as v from 'valibot';
+import { refusal, type CommandFailure } from '../../output/failure.js';
+import { readIfThere } from '../../process/system.js';
+import { IMPORTING_AGAIN } from '../../input/broken-input.js';
+
+const count = v.pipe(v.number(), v.integer(), v.minValue(0));
+const schema = v.strictObject({
+  format: v.literal(1),
+  /** Tells whether the input is still the same file. For standard input, size and time are 0. */
+  input: v.object({ path: v.string(), bytes: v.number(), modifiedMs: v.number() }),
+  /** The options that decide keys and values. All runs of one import must use the same ones. */
+  plan: v.string(),
+  /** How many records, from the first of the input on, are stored or rejected. */
+  records: count,
+  /** Offset of the end of these records in the input. */
+  byte: count,
+  rejected: count,
+});
+
+/** Where an interrupted import continues. */
+type ResumePoint = Omit<v.InferOutput<typeof schema>, 'format'>;
+export type InputIdentity = ResumePoint['input'];
+
+export function identityOf(path: string, stats: Stats | undefined): InputIdentity {
+  return { path, bytes: stats?.size ?? 0, modifiedMs: Math.floor(stats?.mtimeMs ?? 0) };
+}
+
+/** Undefined if there is no such file. Throws if it is damaged, or of another input or plan. */
+export function readResumePoint(
+  file: string,
+  input: InputIdentity,
+  plan: string,
+): ResumePoint | undefined {
+  const text = readIfThere(file);
+  if (text === undefined) return undefined;
+  const { success, output: point } = v.safeParse(v.pipe(v.string(), v.parseJson(), schema), text);
+  if (!success) throw cannotResume(file, 'is damaged, or not a resume file');
+  if (point.input.bytes !== input.bytes || point.input.modifiedMs !== input.modifiedMs) {
+    throw cannotResume(file, `belongs to another file, or ${point.input.path} has changed since`);
+  }
+  if (point.plan !== plan) {
+    throw cannotResume(file, `was written with other options (${point.plan}; now ${plan})`);
+  }
+  return point;
+}
+
+/** Replaces the file atomically, so that a crash cannot leave half of it. */
+export function writeResumePoint(file: string, point: ResumePoint): void {
+  writeFileSync(`${file}.new`, `${JSON.stringify({ format: 1, ...point })}\n`);
+  renameSync(`${file}.new`, file);
+}
+
+function cannotResume(file: string, problem: string): CommandFailure {
+  const advice = `Start from the beginning with --restart, or name another file with --resume-file. ${IMPORTING_AGAIN}`;
+  return refusal('RESUME_REFUSED', `the resume file ${file} ${problem}`, advice);
+}

@@ -1,0 +1,128 @@
+import { parseVersion } from '../../../src/core/records/version.js';
+import { printable } from '../../output/byte-text.js';
+import { BrokenInput, IMPORTING_AGAIN } from '../../input/broken-input.js';
+import { base64Mark, usedFields, type ImportPlan } from './import-entry.js';
+import { fieldOf } from './key-template.js';
+import { isGiven, likelyOption, optionOf, type ExpiryField } from './record-expiry.js';
+
+/** Records whose field names are data would otherwise fill the memory and the terminal. */
+const MOST_NAMED = 100;
+const MOST_REMEMBERED = 10_000;
+const EXPIRY_WORD = /^(?:p?ttl\w*|p?expir\w*|exp|lifetime|until)$/;
+
+type Fields = Readonly<Record<string, unknown>>;
+
+/** Names each field that an import leaves out, once, with the option that would use it. */
+export class UnusedFields {
+  readonly #used: readonly string[];
+  /** Fields that are used, or were named already. */
+  readonly #known: Set<string>;
+  /** Fields of which only a part is used. */
+  readonly #parents: ReadonlySet<string>;
+  /** The fields that options name for the expiry, until a record has them. */
+  readonly #unseen: Set<ExpiryField>;
+  /** The whole record is stored, so only an expiry can be lost. */
+  readonly #isWhole: boolean;
+  #named = 0;
+  #hasUnusedExpiry = false;
+
+  constructor(private readonly plan: ImportPlan) {
+    this.#used = usedFields(plan);
+    this.#known = new Set(this.#used);
+    this.#parents = new Set(
+      this.#used.flatMap((name) =>
+        [...name.matchAll(/\./g)].map((dot) => name.slice(0, dot.index)),
+      ),
+    );
+    this.#unseen = new Set(plan.expiryFields);
+    this.#isWhole = plan.key !== undefined && plan.valueField === undefined;
+  }
+
+  /** The warnings about fields that no earlier record had. Usually there are none. */
+  see(record: unknown): string[] {
+    for (const field of this.#unseen)
+      if (fieldOf(record, field.path) !== undefined) this.#unseen.delete(field);
+    if (this.#named > MOST_NAMED) return [];
+    const warnings: string[] = [];
+    const dropped: string[] = [];
+    for (const name of this.#newFields(record, '')) {
+      const value = fieldOf(record, name.split('.'));
+      if (this.#known.size < MOST_REMEMBERED) this.#known.add(name);
+      if (this.#isAlias(record, name, value) || isOfAnExport(record, name)) continue;
+      const isExpiry = isLikeExpiry(name, value);
+      this.#hasUnusedExpiry ||= isExpiry;
+      if (!isExpiry && this.#isWhole) continue;
+      if (++this.#named > MOST_NAMED) break;
+      this.#known.add(name);
+      if (isExpiry) warnings.push(expiryWarning(name, value));
+      else dropped.push(name);
+    }
+    if (dropped.length > 0) warnings.push(this.#droppedWarning(dropped));
+    if (this.#named > MOST_NAMED) warnings.push('more fields are not used; they are not named');
+    return warnings.map(printable);
+  }
+
+  /** Whether each field that an option names for the expiry was in some record. */
+  get hasSeenExpiryFields(): boolean {
+    return this.#unseen.size === 0;
+  }
+
+  /**
+   * The warnings after the last record. A misspelt expiry field would make records stay for ever,
+   * so a field that no record has throws {@link BrokenInput}. It is only a warning if the other
+   * option has found its field, and no unused field looks like an expiry.
+   */
+  end(): string[] {
+    const lines = [...this.#unseen].map((field) => `${optionOf(field)}: no record has that field`);
+    const isHarmless = lines.length !== this.plan.expiryFields?.length && !this.#hasUnusedExpiry;
+    if (lines.length === 0 || isHarmless) return lines;
+    throw new BrokenInput(
+      lines.join('; '),
+      `Correct the name, or leave the option out, and import again. Until then no record expires by it. ${IMPORTING_AGAIN}`,
+    );
+  }
+
+  #newFields(record: unknown, parent: string): string[] {
+    if (typeof record !== 'object' || Array.isArray(record)) return [];
+    const found: string[] = [];
+    for (const own in record) {
+      const [name, value] = [parent + own, (record as Fields)[own]];
+      if (this.#known.has(name) || !isGiven(value)) continue;
+      if (name === 'base64' && base64Mark(this.plan, record) !== undefined) continue;
+      if (this.#parents.has(name)) found.push(...this.#newFields(value, `${name}.`));
+      else found.push(name);
+    }
+    return found;
+  }
+
+  /** A column `ID` of CSV is in the record a second time, as the `id` that an option names. */
+  #isAlias(record: unknown, name: string, value: unknown): boolean {
+    const isLike = (used: string) => used.toLowerCase() === name.trim().toLowerCase();
+    return this.#used.some((used) => isLike(used) && fieldOf(record, [used]) === value);
+  }
+
+  #droppedWarning(names: readonly string[]): string {
+    const list = names.map((name) => `"${name}"`).join(', ');
+    const fields = names.length === 1 ? `the field ${list} is` : `the fields ${list} are`;
+    const how = this.plan.key === undefined ? "give --key '{key}'" : 'leave out --value';
+    return `${fields} not stored. To store whole records, ${how}`;
+  }
+}
+
+function isLikeExpiry(name: string, value: unknown): boolean {
+  const words = name.replaceAll(/([a-z])([A-Z])/g, '$1 $2').toLowerCase();
+  const isScalar = typeof value === 'string' || typeof value === 'number';
+  return isScalar && words.split(/[^a-z]+/).some((word) => EXPIRY_WORD.test(word));
+}
+
+function expiryWarning(name: string, value: unknown): string {
+  const option = likelyOption(name.split('.'), value);
+  return `the field "${name}" is not used, so records do not expire by it. To use it, give ${option}`;
+}
+
+/** `export` and `scan` print when a key was written. An import always writes anew. */
+function isOfAnExport(record: unknown, name: string): boolean {
+  if (name !== 'version' && name !== 'writtenAt') return false;
+  const version = fieldOf(record, ['version']);
+  return typeof version === 'string' && parseVersion(version) !== undefined;
+}

@@ -1,0 +1,78 @@
+import type { BatchOperation, BatchResult } from '../../../src/index.js';
+import { bytesToJson, jsonToBytes } from '../../output/byte-text.js';
+import { entryView } from '../../output/entry-view.js';
+import { errorView, usageError } from '../../output/failure.js';
+import type { Input } from '../../input/input.js';
+import { parseTtlMs, TTL_RULE } from '../../options/settings.js';
+import { writtenView } from '../../output/written-view.js';
+import { readJson } from '../../input/record-source.js';
+import { openText } from '../../input/text-encoding.js';
+
+const NAMES = { get: 'get', put: 'put', del: 'delete', delete: 'delete' } as const;
+
+/**
+ * Parses a line of a batch: `{"op":"put","key":"a","value":"b","ttl":"30s"}`. Only a put has a
+ * value, and a ttl if the value expires. Missing and unknown fields are refused by name.
+ */
+export function parseOperation(json: unknown): BatchOperation<Uint8Array> | { problem: string } {
+  if (typeof json !== 'object' || json === null || Array.isArray(json)) {
+    return { problem: 'is not a JSON object' };
+  }
+  const { op, key, value, ttl, ...rest } = json as Record<string, unknown>;
+  const [unknown] = Object.keys(rest);
+  if (unknown !== undefined) return { problem: `has an unknown field "${unknown}"` };
+  if (typeof op !== 'string' || !Object.hasOwn(NAMES, op)) {
+    return { problem: 'op: must be "get", "put" or "del"' };
+  }
+  const type = NAMES[op as keyof typeof NAMES];
+  const keyBytes = jsonToBytes(key);
+  if (keyBytes === undefined) return { problem: 'key: must be text or {"base64": ...}' };
+  if (type !== 'put') {
+    if (value !== undefined) return { problem: `value: does not go with "${op}"` };
+    return ttl === undefined
+      ? { type, key: keyBytes }
+      : { problem: `ttl: does not go with "${op}"` };
+  }
+  const valueBytes = jsonToBytes(value);
+  if (valueBytes === undefined) return { problem: 'value: must be text or {"base64": ...}' };
+  const put = { type, key: keyBytes, value: valueBytes };
+  if (ttl === undefined) return put;
+  const ttlMs = typeof ttl === 'string' ? parseTtlMs(ttl) : undefined;
+  return ttlMs === undefined ? { problem: `ttl: must be ${TTL_RULE}` } : { ...put, ttlMs };
+}
+
+export function resultLine(
+  operation: BatchOperation<Uint8Array>,
+  result: BatchResult<Uint8Array>,
+): string {
+  const op = operation.type === 'delete' ? 'del' : operation.type;
+  const about = { op, key: bytesToJson(operation.key as Uint8Array) };
+  if (!result.ok) {
+    const { message, ...error } = errorView(result.error);
+    // The SDK names the index in its batch, which is not the number of the line.
+    const problem = message.replace(/^operations\[\d+\]\.?/, '');
+    return line({ ok: false, ...about, error: { ...error, message: problem } });
+  }
+  if (result.type === 'get') {
+    return result.entry === undefined
+      ? line({ ok: true, ...about, found: false })
+      : line({ ok: true, op, found: true, ...entryView(result.entry) });
+  }
+  return line({ ok: true, op, ...writtenView(operation.key as Uint8Array, result.written) });
+}
+
+/** The answer to a line that is not an operation. */
+export function problemLine(lineNumber: number, problem: string): string {
+  const error = errorView(usageError(`line ${lineNumber}: ${problem}`, ''));
+  return line({ ok: false, line: lineNumber, error });
+}
+
+function line(view: unknown): string {
+  return `${JSON.stringify(view)}\n`;
+}
+
+/** Only an array of objects is taken apart. Any other is an invalid line, and later ones are read. */
+export async function readOperations({ chunks }: Input, encoding: string | undefined) {
+  const text = await openText(chunks, encoding);
+  return readJson(text, /^\s*\[\s*(?:\{|\]?\s*$)/.test(Buffer.from(text.start).toString()));
+}

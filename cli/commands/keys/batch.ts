@@ -1,0 +1,144 @@
+import type { BatchResult, Kv } from '../../../src/index.js';
+import { parseOperation, problemLine, readOperations, resultLine } from './batch-line.js';
+import { withKv } from '../../options/connection.js';
+import { openInput, type Input } from '../../input/input.js';
+import { printable } from '../../output/byte-text.js';
+import { dryRunOption, formatChanges, Preview, TRIES_AT_ONCE } from '../../output/preview.js';
+import { interrupted, interruption } from '../../process/interruption.js';
+import { note, writeData } from '../../output/output.js';
+import type { InputRecord } from '../../input/record-assembler.js';
+import { encodingOption, type Settings } from '../../options/settings.js';
+import { asKvError, EXIT } from '../../output/failure.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+export function batchCommand(): KvCommand {
+  return new KvCommand('batch', 'run many operations from a file, one JSON object per line')
+    .argument('[file]', 'input file, or - for standard input (the default)')
+    .count('--at-once <n>', 'number of concurrent operations, 1 to 10000', 1, 10_000, 1_000)
+    .addOption(encodingOption())
+    .addOption(dryRunOption())
+    .details(
+      `
+Each input line has one of these forms:
+  {"op":"put","key":"a","value":"b"}    add "ttl":"30s" to make the value expire
+  {"op":"get","key":"a"}
+  {"op":"del","key":"a"}
+Write binary data as {"base64":"..."}. A JSON array of these objects is also accepted.
+
+Prints one JSON line per operation, in input order, regardless of -o. The numbers of written and
+deleted keys go to stderr.
+
+A batch is not a transaction: operations run concurrently and can fail independently. Use --at-once
+1 to run them sequentially. Exits with 1 if any operation failed.
+
+Example:
+  printf '%s\\n' '{"op":"put","key":"a","value":"1"}' '{"op":"get","key":"b"}' | kvctl batch`,
+    )
+    .run(async (settings, file: string | undefined, options: BatchOptions) => {
+      const input = openInput(file, 'name a file of operations, or pipe them in');
+      await (options.dryRun ? previewBatch : runBatch)(settings, input, options);
+    });
+}
+
+async function runBatch(settings: Settings, input: Input, options: BatchOptions): Promise<void> {
+  const answers = new Answers();
+  await withKv(settings, async (kv) => {
+    using stopped = interruption('once', (name) => interrupted(`${name}: stopped`));
+    const { signal } = stopped;
+    // The loop may be waiting for more input, so the input is closed.
+    signal.addEventListener('abort', () => input.chunks.destroy());
+    try {
+      for await (const records of await readOperations(input, options.encoding)) {
+        for (let from = 0; from < records.length; from += options.atOnce) {
+          signal.throwIfAborted();
+          await writeData(await answers.to(records.slice(from, from + options.atOnce), kv));
+        }
+      }
+    } catch (error) {
+      throw signal.aborted ? signal.reason : error;
+    } finally {
+      if (answers.writes > 0) note(`${formatChanges(answers)}.`);
+    }
+  });
+  const { lines, failed, unknown } = answers;
+  if (failed === 0) return;
+  const doubt = unknown === 0 ? '' : `; ${unknown} of them may have taken effect`;
+  note(`${failed} of ${lines} operations failed${doubt}`);
+  process.exitCode = EXIT.error;
+}
+
+async function previewBatch(settings: Settings, input: Input, options: BatchOptions) {
+  const preview = new Preview(settings.output);
+  await withKv(settings, async (kv) => {
+    for await (const records of await readOperations(input, options.encoding)) {
+      for (let from = 0; from < records.length; from += TRIES_AT_ONCE) {
+        const some = records.slice(from, from + TRIES_AT_ONCE);
+        const problems = await Promise.all(some.map((one) => previewLine(kv, preview, one)));
+        for (const [at, problem] of problems.entries()) {
+          if (problem === undefined) continue;
+          note(`line ${some[at]?.line} would fail: ${printable(problem)}`);
+          process.exitCode = EXIT.error;
+        }
+      }
+    }
+  });
+  await preview.end();
+}
+
+/** Returns what is wrong with the line. */
+async function previewLine(
+  kv: Kv<Uint8Array>,
+  preview: Preview,
+  record: InputRecord,
+): Promise<string | undefined> {
+  const operation = 'problem' in record ? record : parseOperation(record.value);
+  if ('problem' in operation) return operation.problem;
+  try {
+    if (operation.type !== 'get')
+      await preview.try(kv, { ...operation, key: operation.key as Uint8Array });
+    return undefined;
+  } catch (error) {
+    if (asKvError(error).code !== 'INVALID_ARGUMENT') throw error;
+    return asKvError(error).message;
+  }
+}
+
+interface BatchOptions {
+  readonly atOnce: number;
+  readonly encoding?: string;
+  readonly dryRun?: true;
+}
+
+class Answers {
+  lines = 0;
+  failed = 0;
+  /** Failed operations that may have taken effect. */
+  unknown = 0;
+  /** Puts and deletes that were sent, and those that took effect. */
+  writes = 0;
+  written = 0;
+  deleted = 0;
+
+  /** Runs the records at the same time, and returns one line for each, in order. */
+  async to(records: readonly InputRecord[], kv: Kv<Uint8Array>): Promise<string> {
+    this.lines += records.length;
+    const parsed = records.map((one) => ('problem' in one ? one : parseOperation(one.value)));
+    const operations = parsed.flatMap((one) => ('problem' in one ? [] : [one]));
+    const results = operations.length === 0 ? [] : await kv.batch(operations);
+    let next = 0;
+    const lines = parsed.map((operation, at) => {
+      if ('problem' in operation) {
+        this.failed++;
+        return problemLine((records[at] as InputRecord).line, operation.problem);
+      }
+      const result = results[next++] as BatchResult<Uint8Array>;
+      if (!result.ok) this.failed++;
+      if (!result.ok && result.error.outcome === 'unknown') this.unknown++;
+      if (operation.type !== 'get') this.writes++;
+      if (result.ok && result.type !== 'get' && result.written.shadowedBy === undefined)
+        this[result.type === 'put' ? 'written' : 'deleted']++;
+      return resultLine(operation, result);
+    });
+    return lines.join('');
+  }
+}

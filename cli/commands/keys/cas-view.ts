@@ -1,0 +1,67 @@
+import { formatVersion, parseVersion } from '../../../src/core/records/version.js';
+import type { CasResult, Entry, Expect } from '../../../src/index.js';
+import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
+import { entryView } from '../../output/entry-view.js';
+import { CommandFailure, EXIT, receiptView, usageError } from '../../output/failure.js';
+import type { Settings } from '../../options/settings.js';
+import { printWritten, writtenView } from '../../output/written-view.js';
+import { isJson, printView, type Format } from '../../output/output.js';
+
+/** Prints the result of a compare-and-set. Throws if nothing was written, so that people notice. */
+export async function printCas(
+  format: Format,
+  key: Uint8Array,
+  result: CasResult<Uint8Array>,
+): Promise<void> {
+  if (result.swapped) {
+    const written = writtenView(key, result);
+    const { key: name, ...rest } = written;
+    if (!isJson(format)) return printWritten(format, [written]);
+    return printView(format, { key: name, swapped: true, ...rest }, '');
+  }
+  const { found, requestId, receipt } = result;
+  const details = { found: found && entryView(found), receipt: receipt && receiptView(receipt) };
+  await printView(format, { key: bytesToJson(key), swapped: false, requestId, ...details }, '');
+  throw lostTo(key, found);
+}
+
+/** The key does not hold what was expected. */
+export function lostTo(key: Uint8Array, found: Entry<Uint8Array> | undefined): CommandFailure {
+  const name = bytesToDisplay(key);
+  return new CommandFailure(
+    EXIT.conflict,
+    'LOST',
+    found === undefined
+      ? `${name} is absent; nothing was written`
+      : `${name} holds ${bytesToDisplay(found.value)}, version ${formatVersion(found.version)}; nothing was written`,
+  );
+}
+
+export interface ExpectFlags {
+  readonly ifVersion?: string;
+  readonly ifValue?: string;
+  readonly ifAbsent?: true;
+}
+
+/** The expectation of `--if-version`, `--if-value` or `--if-absent`. Undefined: none was given. */
+export function expectOf(flags: ExpectFlags): Expect<Uint8Array> | undefined {
+  const { ifVersion, ifValue, ifAbsent } = flags;
+  const given = [ifVersion, ifValue, ifAbsent].filter((flag) => flag !== undefined);
+  if (given.length > 1) throw usageError('--if-version, --if-value, --if-absent: give one of them');
+  if (ifAbsent === true) return 'absent';
+  if (ifValue !== undefined) return { value: Buffer.from(ifValue) };
+  if (ifVersion === undefined) return undefined;
+  const version = parseVersion(ifVersion);
+  if (version !== undefined) return { version };
+  throw usageError(
+    `--if-version: "${ifVersion}" is not a version`,
+    'Take it from `kvctl get --with-version`.',
+  );
+}
+
+/** Refuses any other --consistency, because a compare-and-set always runs at LINEARIZABLE. */
+export function requireLinearizable({ consistency }: Settings, what = 'a compare-and-set'): void {
+  if (consistency !== undefined && consistency !== 'LINEARIZABLE') {
+    throw usageError(`--consistency ${consistency}: ${what} is always LINEARIZABLE`);
+  }
+}

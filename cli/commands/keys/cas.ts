@@ -1,0 +1,48 @@
+import { printCas, requireLinearizable } from './cas-view.js';
+import { withKv } from '../../options/connection.js';
+import { usageError } from '../../output/failure.js';
+import { keyArgument, keyHexOption, ttlArgument, type KeyFlags } from '../../options/settings.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+type Flags = KeyFlags & { readonly delete?: true };
+
+export function casCommand(): KvCommand {
+  return new KvCommand(
+    'cas',
+    'replace a value only if it matches the expected value (compare-and-set)',
+  )
+    .argument('<key>', 'key as text')
+    .argument('<expected>', 'expected current value, as text')
+    .argument('[next]', 'new value, as text')
+    .addOption(keyHexOption())
+    .option('--delete', 'delete the key instead of storing NEXT')
+    .option(
+      '--ttl <duration>',
+      'expire the new value after this time, such as 30s, 12h or 7d',
+      ttlArgument,
+    )
+    .option('--receipt', 'show which replicas acknowledged the write')
+    .details(
+      `
+Compares and writes atomically at level LINEARIZABLE. If the value does not match, the command
+writes nothing, prints the current value, and exits with 4.
+
+To compare versions, or to require that the key does not exist, use kvctl put with --if-version or
+--if-absent.
+
+Examples:
+  kvctl cas stock/7 3 2
+  kvctl cas owner ada --delete`,
+    )
+    .run(async (settings, name: string, old: string, text: string | undefined, flags: Flags) => {
+      requireLinearizable(settings);
+      if ((text === undefined) !== (flags.delete === true)) {
+        throw usageError('give either NEXT or --delete');
+      }
+      const key = keyArgument(name, flags.keyHex);
+      const next = text === undefined ? undefined : Buffer.from(text);
+      const how = { expect: { value: Buffer.from(old) }, receipt: flags.receipt, ttlMs: flags.ttl };
+      const result = await withKv(settings, (kv) => kv.cas(key, how, next));
+      await printCas(settings.output, key, result);
+    });
+}

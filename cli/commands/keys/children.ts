@@ -1,0 +1,90 @@
+import { bufferOf } from '../../../src/core/bytes.js';
+import { compareKeys, hasPrefix, keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
+import type { Kv, ScanOptions } from '../../../src/index.js';
+
+/** A scan asks for this many keys for each child that the scan before it has found. */
+const KEYS_PER_CHILD = 32;
+const MAX_SCAN_KEYS = 10_000;
+
+/** One level of keys: what follows `prefix`, up to the next `delimiter`. */
+export interface Level extends Pick<ScanOptions, 'consistency'> {
+  readonly prefix: Uint8Array;
+  /** Not empty. */
+  readonly delimiter: string;
+}
+
+export interface Child {
+  readonly type: 'key' | 'prefix';
+  readonly name: Uint8Array;
+}
+
+export interface Usage {
+  readonly type: 'prefix' | 'total';
+  readonly prefix: Uint8Array;
+  keys: number;
+  /** Of keys and values together. */
+  bytes: number;
+}
+
+type Scanner = Pick<Kv<Uint8Array>, 'scan'>;
+
+/**
+ * Yields the keys and child prefixes of a level, in order. Each scan begins after the last child, so
+ * a child prefix with millions of keys costs one scan.
+ */
+export async function* listChildren(
+  kv: Scanner,
+  level: Level,
+  onProgress: (children: number) => void,
+): AsyncGenerator<Child> {
+  const { prefix, consistency } = level;
+  const lt = prefixEnd(prefix);
+  let gte = prefix;
+  let listed = 0;
+  for (let limit = KEYS_PER_CHILD; ;) {
+    let [keys, children] = [0, 0];
+    for await (const { key } of kv.scan({ gte, lt, limit, consistency, keysOnly: true })) {
+      keys++;
+      if (compareKeys(key, gte) < 0) continue;
+      const child = findChild(key, level);
+      // A child prefix ends in text, and so not in the byte ff: its range has an end.
+      gte = child.type === 'key' ? keyAfter(key) : (prefixEnd(child.name) as Uint8Array);
+      children++;
+      onProgress(++listed);
+      yield child;
+    }
+    if (keys < limit) return;
+    limit = Math.min(children * KEYS_PER_CHILD, MAX_SCAN_KEYS);
+  }
+}
+
+/** Yields the usage of each child prefix in order, and then the total of all keys of the prefix. */
+export async function* measureChildren(
+  kv: Scanner,
+  level: Level,
+  onProgress: (keys: number) => void,
+): AsyncGenerator<Usage> {
+  const { prefix, consistency } = level;
+  const total: Usage = { type: 'total', prefix, keys: 0, bytes: 0 };
+  let current: Usage | undefined;
+  for await (const { key, value } of kv.scan({ prefix, consistency })) {
+    if (current === undefined || !hasPrefix(key, current.prefix)) {
+      if (current !== undefined) yield current;
+      const { type, name } = findChild(key, level);
+      current = type === 'prefix' ? { type, prefix: name, keys: 0, bytes: 0 } : undefined;
+    }
+    for (const usage of current === undefined ? [total] : [total, current]) {
+      usage.keys += 1;
+      usage.bytes += key.length + value.length;
+    }
+    onProgress(total.keys);
+  }
+  if (current !== undefined) yield current;
+  yield total;
+}
+
+function findChild(key: Uint8Array, { prefix, delimiter }: Level): Child {
+  const at = bufferOf(key).indexOf(delimiter, prefix.length);
+  if (at < 0) return { type: 'key', name: key };
+  return { type: 'prefix', name: key.subarray(0, at + Buffer.byteLength(delimiter)) };
+}

@@ -1,0 +1,162 @@
+import { KvError } from '../../../src/core/errors.js';
+import type { Kv, Written } from '../../../src/index.js';
+import { bytesToDisplay } from '../../output/byte-text.js';
+import { withKv } from '../../options/connection.js';
+import { usageError } from '../../output/failure.js';
+import { formatCount, formatItems } from '../../output/format.js';
+import { note, printFields } from '../../output/output.js';
+import { dryRunOption, Preview } from '../../output/preview.js';
+import { interrupted, interruption } from '../../process/interruption.js';
+import { Progress } from '../../output/progress.js';
+import { keyArgument, keyHexOption, type KeyFlags, type Settings } from '../../options/settings.js';
+import { failIfShadowed, printWritten, writtenView } from '../../output/written-view.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+/** How many keys --prefix deletes in one batch. */
+const PAGE_KEYS = 1_000;
+const DELETES_THE_REST = 'The same command deletes the rest.';
+
+interface DelOptions extends KeyFlags {
+  readonly prefix?: string;
+  readonly dryRun?: true;
+}
+
+export function delCommand(): KvCommand {
+  return new KvCommand('del', 'delete keys')
+    .argument('[keys...]', 'keys as text')
+    .option('--prefix <prefix>', 'delete all keys with this prefix')
+    .addOption(keyHexOption())
+    .option('--receipt', 'show which replicas acknowledged the delete')
+    .addOption(dryRunOption().conflicts('receipt'))
+    .details(
+      `
+Prints the version of each delete. Deleting a key that does not exist succeeds. Exits with 4 if a
+delete had no effect because the key has a newer version.
+
+Multiple keys are deleted in order. The command stops at the first failure, and prints the keys
+deleted so far. With --prefix, it prints the number of deleted keys. Keys that are written while it
+runs may not be deleted.
+
+Examples:
+  kvctl del user/42
+  kvctl del user/42 user/43 --consistency ALL
+  kvctl del --prefix user/ --dry-run
+  kvctl del --prefix user/`,
+    )
+    .run(async (settings, keyTexts: string[], options: DelOptions) => {
+      const { keyHex: isHex, receipt } = options;
+      if (options.prefix !== undefined) {
+        if (options.prefix === '')
+          throw usageError('--prefix: must not be empty, because that would delete every key');
+        if (keyTexts.length > 0) throw usageError('--prefix does not go with keys');
+        if (options.receipt === true) throw usageError('--receipt goes with keys, not --prefix');
+        const prefix = keyArgument(options.prefix, isHex);
+        return (options.dryRun ? previewAll : deleteAll)(settings, prefix);
+      }
+      if (keyTexts.length === 0) throw usageError("missing required argument 'keys'");
+      const keys = keyTexts.map((text) => keyArgument(text, isHex));
+      if (options.dryRun) return previewKeys(settings, keys);
+      const all = await withKv(settings, async (kv) => {
+        const written = [];
+        try {
+          for (const key of keys) written.push(await kv.delete(key, { receipt }));
+        } catch (error) {
+          throw keys.length === 1 ? error : aboutKey(error, keys, written.length);
+        } finally {
+          const views = written.map((one, at) => writtenView(keys[at] as Uint8Array, one));
+          if (views.length > 0) await printWritten(settings.output, views);
+        }
+        return written;
+      });
+      const { length } = all.filter(({ shadowedBy }) => shadowedBy === undefined);
+      if (keys.length > 1) note(`${formatItems(length, 'key')} deleted.`);
+      failIfShadowed(all);
+    });
+}
+
+async function previewKeys(settings: Settings, keys: readonly Uint8Array[]): Promise<void> {
+  const preview = new Preview(settings.output);
+  await withKv(settings, async (kv) => {
+    for (const key of keys) await preview.try(kv, { type: 'delete', key });
+  });
+  await preview.end();
+}
+
+async function previewAll(settings: Settings, prefix: Uint8Array): Promise<void> {
+  const preview = new Preview(settings.output);
+  await withKv(settings, async (kv) => {
+    for await (const keys of pagesOf(kv, prefix))
+      await preview.add(keys.map((key) => ({ change: 'delete', key })));
+  });
+  await preview.end();
+}
+
+async function deleteAll(settings: Settings, prefix: Uint8Array): Promise<void> {
+  const { deleted, hidden } = await withKv(settings, async (kv) => {
+    using stopped = interruption('once');
+    return await deleteUnder(kv, prefix, stopped.signal);
+  });
+  await printFields(settings.output, [['deleted', formatCount(deleted)]], { deleted });
+  failIfShadowed(hidden);
+}
+
+/** Deletes what a scan finds, page by page. If it is stopped, the error says how far it got. */
+export async function deleteUnder(
+  kv: Pick<Kv<Uint8Array>, 'scan' | 'batch'>,
+  prefix: Uint8Array,
+  signal: AbortSignal,
+): Promise<{ deleted: number; hidden: Written[] }> {
+  using progress = new Progress({ verb: 'deleted', items: 'keys' });
+  const hidden: Written[] = [];
+  let deleted = 0;
+  let mayHaveDeleted = false;
+  try {
+    for await (const keys of pagesOf(kv, prefix, signal)) {
+      const results = await kv.batch(keys.map((key) => ({ type: 'delete', key })));
+      for (const result of results) {
+        mayHaveDeleted ||= result.ok || result.error.outcome === 'unknown';
+        if (!result.ok || result.type !== 'delete') continue;
+        if (result.written.shadowedBy === undefined) deleted++;
+        else hidden.push(result.written);
+      }
+      progress.update(deleted);
+      for (const result of results) if (!result.ok) throw result.error;
+      signal.throwIfAborted();
+    }
+  } catch (error) {
+    const done = `${formatItems(deleted, 'key')} deleted`;
+    if (signal.aborted) throw interrupted(`${signal.reason}: ${done}`, DELETES_THE_REST);
+    throw mayHaveDeleted && error instanceof KvError ? stoppedAfter(error, done) : error;
+  }
+  return { deleted, hidden };
+}
+
+async function* pagesOf(
+  kv: Pick<Kv<Uint8Array>, 'scan'>,
+  prefix: Uint8Array,
+  signal?: AbortSignal,
+): AsyncGenerator<Uint8Array[]> {
+  const page: Uint8Array[] = [];
+  for await (const { key } of kv.scan({ prefix, keysOnly: true, signal }))
+    if (page.push(key) === PAGE_KEYS) yield page.splice(0);
+  if (page.length > 0) yield page;
+}
+
+/** The failure of a --prefix delete. The last request may have had no effect, but earlier ones had. */
+function stoppedAfter(error: KvError, done: string): KvError {
+  const { code, message, receipt } = error;
+  const advice = error.retryable ? `${error.advice} ${DELETES_THE_REST}` : error.advice;
+  const details = { ...(receipt && { receipt }), cause: error, advice };
+  return new KvError(code, `${done}, then: ${message}`, { ...details, outcome: 'unknown' });
+}
+
+/** With several keys, people must know which one failed and which ones were not tried. */
+function aboutKey(error: unknown, keys: readonly Uint8Array[], at: number): unknown {
+  if (!(error instanceof KvError)) return error;
+  const left = keys.length - at - 1;
+  const untried = left === 0 ? '' : `; ${left} after it not tried`;
+  const { code, outcome, node, receipt } = error;
+  const key = `key ${at + 1} of ${keys.length}, "${bytesToDisplay(keys[at] as Uint8Array)}"`;
+  const details = { outcome, ...(node && { node }), ...(receipt && { receipt }), cause: error };
+  return new KvError(code, `${key}${untried}: ${error.message}`, details);
+}

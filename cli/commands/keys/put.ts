@@ -1,0 +1,80 @@
+import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
+import { expectOf, printCas, requireLinearizable, type ExpectFlags } from './cas-view.js';
+import { withKv } from '../../options/connection.js';
+import { usageError } from '../../output/failure.js';
+import { openInput, readPiped, readWhole } from '../../input/input.js';
+import { keyArgument, keyHexOption, ttlArgument, type KeyFlags } from '../../options/settings.js';
+import { failIfShadowed, printWritten, writtenView } from '../../output/written-view.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+type Options = KeyFlags & ExpectFlags & { readonly file?: string };
+
+export function putCommand(): KvCommand {
+  return new KvCommand('put', 'store a value under a key')
+    .argument('<key>', 'key as text')
+    .argument('[value]', 'value as text, or - for standard input (the default)')
+    .addOption(keyHexOption())
+    .option('--file <path>', 'read the value from a file')
+    .option(
+      '--ttl <duration>',
+      'expire the value after this time, such as 30s, 12h or 7d',
+      ttlArgument,
+    )
+    .option('--if-version <version>', 'write only if the key has this version')
+    .option('--if-value <text>', 'write only if the key has this value')
+    .option('--if-absent', 'write only if the key does not exist')
+    .option('--receipt', 'show which replicas acknowledged the write')
+    .details(
+      `
+Prints the version of the write. Exits with 4 if the write had no effect because the key has a
+newer version.
+
+--ttl is measured from the timestamp in the version. A later put without --ttl removes the expiry.
+
+--if-version, --if-value and --if-absent make the put a LINEARIZABLE compare-and-set. If the
+condition fails, the command writes nothing, prints the current value, and exits with 4.
+
+If you omit VALUE, it is read from standard input. To catch scripting mistakes, the command rejects
+empty input and input that belongs to a shell loop. Pass - to skip these checks, or '' to store an
+empty value.
+
+Examples:
+  kvctl put user/42 '{"name":"Ada"}'
+  kvctl put photo --file photo.jpg
+  kvctl put session/7f3a Ada --ttl 30m
+  kvctl put leader n1 --if-absent
+  kvctl put jvm --ttl 1h -- -Xmx512m
+  date | kvctl put now --consistency ALL`,
+    )
+    .run(async (settings, keyText: string, valueText: string | undefined, options: Options) => {
+      const key = keyArgument(keyText, options.keyHex);
+      const value = await valueOf(valueText, options.file);
+      const put = { receipt: options.receipt, ttlMs: options.ttl };
+      const expect = expectOf(options);
+      if (expect !== undefined) {
+        requireLinearizable(settings);
+        const result = await withKv(settings, (kv) => kv.cas(key, { ...put, expect }, value));
+        return printCas(settings.output, key, result);
+      }
+      const written = await withKv(settings, (kv) => kv.put(key, value, put));
+      await printWritten(settings.output, [writtenView(key, written)]);
+      failIfShadowed([written]);
+    });
+}
+
+async function valueOf(text: string | undefined, file: string | undefined): Promise<Uint8Array> {
+  if (text !== undefined && file !== undefined) {
+    throw usageError('VALUE and --file both give the value');
+  }
+  if (text !== undefined && text !== '-') return Buffer.from(text, 'utf8');
+  // Nodes enforce the real limit. This one keeps a huge file, named by mistake, out of memory.
+  const { maxFrameBytes } = DEFAULT_LIMITS;
+  const named = file ?? text;
+  if (named !== undefined) return readWhole(openInput(named, ''), maxFrameBytes);
+  const piped = await readPiped(maxFrameBytes);
+  if (piped !== undefined) return piped;
+  throw usageError(
+    'no value: none was given, and none was piped in for this command alone',
+    "Give a VALUE ('' for an empty one), --file PATH, or - to read standard input whatever it is.",
+  );
+}

@@ -1,0 +1,159 @@
+import { bytesToDisplay } from '../../output/byte-text.js';
+import { withKv } from '../../options/connection.js';
+import { entryView, isoTime } from '../../output/entry-view.js';
+import { usageError } from '../../output/failure.js';
+import { renderTable, writeData, type Column } from '../../output/output.js';
+import { keyArgument, keyHexOption } from '../../options/settings.js';
+import type { Entry } from '../../../src/index.js';
+import { KvCommand } from '../../options/kv-command.js';
+import { arrayWriter } from '../import/export-writer.js';
+
+export interface ScanFlags {
+  readonly prefix?: string;
+  readonly from?: string;
+  readonly to?: string;
+  readonly reverse?: true;
+  readonly limit?: number;
+  readonly keysOnly?: true;
+  readonly keyHex?: true;
+}
+
+type Found = Entry<Uint8Array | undefined>;
+
+const KEY: Column<Found> = { title: 'KEY', cell: ({ key }) => bytesToDisplay(key) };
+const VALUE: Column<Found> = { title: 'VALUE', cell: ({ value }) => valueStart(value) };
+const VERSION: Column<Found> = { title: 'VERSION', cell: (entry) => entryView(entry).version };
+const EXPIRES_AT: Column<Found> = {
+  title: 'EXPIRES AT',
+  cell: ({ expiresAtMs }) => (expiresAtMs === undefined ? '-' : isoTime(expiresAtMs)),
+};
+const PREVIEW_CHARACTERS = 60;
+/** Tables are printed in blocks of this many rows, so that memory stays bounded for any scan. */
+const ROWS_A_BLOCK = 500;
+
+/** A command that takes a range of keys, which {@link rangeOf} reads. */
+export function rangeCommand(name: string, description: string): KvCommand {
+  return new KvCommand(name, description)
+    .argument('[prefix]', 'include only keys with this prefix (same as --prefix)')
+    .option('--prefix <prefix>', 'include only keys with this prefix')
+    .option('--from <key>', 'start of the key range (inclusive)')
+    .option('--to <key>', 'end of the key range (exclusive)');
+}
+
+export function scanCommand(): KvCommand {
+  return rangeCommand('scan', 'print keys in order, with their values')
+    .option('--reverse', 'scan in descending key order')
+    .count('--limit <n>', 'print at most this many keys', 1, Number.MAX_SAFE_INTEGER)
+    .option('--keys-only', 'omit the values; add -o raw to print only keys')
+    .addOption(keyHexOption())
+    .details(
+      `
+The default table shows truncated values and their expiry times. For complete values, use -o raw
+(key, tab, value) or -o jsonl (one object per line). Deleted and expired keys are skipped.
+
+With --keys-only, the table still includes a header and versions. Add -o raw to print one key per
+line.
+
+Examples:
+  kvctl scan city/CH/ --limit 10
+  kvctl scan --from user/1 --to user/2 -o jsonl
+  kvctl scan --prefix city/ --keys-only -o raw > keys.txt`,
+    )
+    .run(async (settings, argument: string | undefined, options: ScanFlags) => {
+      const range = rangeOf(argument, options);
+      const { keysOnly = false, reverse, limit } = options;
+      const columns = keysOnly ? [KEY, VERSION] : [KEY, VALUE, VERSION];
+      await withKv(settings, async (kv) => {
+        // The level is passed again: with LINEARIZABLE as the default of the connection, a scan
+        // would silently read at QUORUM.
+        const { consistency } = settings;
+        const entries = kv.scan({ ...range, consistency, keysOnly, reverse, limit });
+        switch (settings.output ?? 'table') {
+          case 'table':
+            return printBlocks(entries, columns);
+          case 'json':
+            return printArray(entries);
+          case 'jsonl':
+            return printEach(entries, (entry) => `${JSON.stringify(entryView(entry))}\n`);
+          case 'raw':
+            return printEach(entries, rawLine);
+        }
+      });
+    });
+}
+
+/** Key, tab, value, line break: bytes as they are. */
+export function rawLine({ key, value }: Found): Uint8Array {
+  const cells = value === undefined ? [key] : [key, Buffer.from('\t'), value];
+  return Buffer.concat([...cells, Buffer.from('\n')]);
+}
+
+export function rangeOf(argument: string | undefined, options: ScanFlags) {
+  const isHex = options.keyHex;
+  if (argument !== undefined && options.prefix !== undefined) {
+    throw usageError('the argument and --prefix both give the prefix');
+  }
+  const prefix = argument ?? options.prefix;
+  if (prefix !== undefined && (options.from !== undefined || options.to !== undefined)) {
+    throw usageError('a prefix does not go with --from and --to');
+  }
+  return {
+    ...(prefix !== undefined && prefix !== '' && { prefix: keyArgument(prefix, isHex) }),
+    ...(options.from !== undefined && { gte: keyArgument(options.from, isHex) }),
+    ...(options.to !== undefined && { lt: keyArgument(options.to, isHex) }),
+  };
+}
+
+async function printEach(
+  entries: AsyncIterable<Found>,
+  line: (entry: Found) => string | Uint8Array,
+): Promise<void> {
+  for await (const entry of entries) {
+    const full = writeData(line(entry));
+    if (full !== undefined) await full;
+  }
+}
+
+async function printArray(entries: AsyncIterable<Found>): Promise<void> {
+  const array = arrayWriter((entry: Found) => `  ${JSON.stringify(entryView(entry))}`);
+  await printEach(entries, (entry) => array.entry(entry));
+  await writeData(array.end());
+}
+
+async function printBlocks(
+  entries: AsyncIterable<Found>,
+  columns: readonly Column<Found>[],
+): Promise<void> {
+  let block: Found[] = [];
+  let shown: readonly Column<Found>[] = [];
+  const print = async () => {
+    const expires = shown.length > columns.length || block.some(({ expiresAtMs }) => expiresAtMs);
+    const wanted = expires ? [...columns, EXPIRES_AT] : columns;
+    const table = renderTable(wanted, block);
+    // A header is printed again when the first expiring value adds a column.
+    await writeData(wanted.length === shown.length ? table.slice(table.indexOf('\n') + 1) : table);
+    shown = wanted;
+    block = [];
+  };
+  for await (const entry of entries) {
+    block.push(entry);
+    if (block.length === ROWS_A_BLOCK) await print();
+  }
+  if (shown.length === 0 || block.length > 0) await print();
+}
+
+export function valueStart(value: Uint8Array | undefined): string {
+  if (value === undefined) return '';
+  // Text that is cut inside a character would be taken for binary. So the bytes are cut between
+  // characters, well beyond the preview, and the preview is cut from the decoded text.
+  const text = bytesToDisplay(
+    value.length > 4_096 ? wholeCharacters(value.subarray(0, 256)) : value,
+  );
+  return text.length > PREVIEW_CHARACTERS ? `${text.slice(0, PREVIEW_CHARACTERS)}…` : text;
+}
+
+function wholeCharacters(bytes: Uint8Array): Uint8Array {
+  let end = bytes.length;
+  while (end > bytes.length - 4 && ((bytes[end - 1] as number) & 0xc0) === 0x80) end--;
+  return bytes.subarray(0, Math.max(end - 1, 0));
+}

@@ -1,0 +1,152 @@
+import type { KvCommand } from '../../options/kv-command.js';
+import { KvError } from '../../../src/core/errors.js';
+import { formatVersion } from '../../../src/core/records/version.js';
+import type { WatchChange } from '../../../src/client/watch/change.js';
+import { withKv } from '../../options/connection.js';
+import { EXIT, usageError } from '../../output/failure.js';
+import { bytesToDisplay } from '../../output/byte-text.js';
+import { entryView, isoTime } from '../../output/entry-view.js';
+import { OutputFile } from '../../output/output-file.js';
+import { dataFlushed, isJson, note, writeData, type OutputFormat } from '../../output/output.js';
+import { ChangeCommand } from '../../process/change-command.js';
+import { graceOption, keyArgument, keyHexOption } from '../../options/settings.js';
+import { rangeCommand, rangeOf, rawLine, valueStart, type ScanFlags } from './scan.js';
+import { interruption } from '../../process/interruption.js';
+import { readIfThere } from '../../process/system.js';
+
+interface WatchOptions extends ScanFlags {
+  readonly key?: string;
+  readonly all?: true;
+  readonly expiry?: true;
+  readonly resume?: string;
+  readonly exec?: string;
+  readonly grace: number;
+}
+
+type Seen = WatchChange<Uint8Array | undefined>;
+
+/** A healthy watch hears from the cluster every few seconds. */
+const SILENT_MS = 15_000;
+
+export function watchCommand(): KvCommand {
+  return rangeCommand('watch', 'print changes to keys as they happen')
+    .option('--key <key>', 'watch only this key')
+    .option('--all', 'print the existing keys first')
+    .option('--expiry', 'print an "expire" event when a previously printed value expires')
+    .option('--resume <file>', 'save the watch position in this file, and resume from it')
+    .option('--exec <command>', 'run this shell command for each change instead of printing it')
+    .addOption(graceOption())
+    .option('--keys-only', 'omit the values')
+    .addOption(keyHexOption())
+    .details(
+      `
+Runs until Ctrl-C (exit code 130), and survives node failures. If a key changes several times in
+quick succession, only the latest value may appear. The table truncates values; -o jsonl prints
+them in full.
+
+A "reset" event means that all current keys follow, and that any other key no longer exists. It
+occurs with --all, and when no node can resume from the watch position.
+
+--expiry applies only to keys printed by this run, so add --all to cover existing keys. The
+"expire" event arrives a few seconds after the expiry time, once it is certain that the value was
+not renewed.
+
+The --exec command receives the value on stdin, and the variables QUORATE_CHANGE (put, delete,
+expire or reset), QUORATE_KEY (empty for binary keys), QUORATE_KEY_HEX and QUORATE_VERSION.
+Commands run one at a time. If one fails, kvctl exits with its exit code. With --resume, the next
+run repeats that change and possibly up to 2,000 earlier ones, so the command must be idempotent.
+
+--exec is not a job queue: every watching kvctl runs the command for every change. When kvctl
+exits, it stops all processes that the command started.
+
+Examples:
+  kvctl watch user/
+  kvctl watch user/ --all --resume users.token -o jsonl
+  kvctl watch online/ --all --expiry
+  kvctl watch flags/ --exec 'echo "$QUORATE_CHANGE $QUORATE_KEY: $(cat)"'`,
+    )
+    .run(async (settings, argument: string | undefined, options: WatchOptions) => {
+      const { consistency = 'QUORUM', output = 'table' } = settings;
+      if (consistency !== 'QUORUM' && consistency !== 'ONE')
+        throw usageError('a watch reads at --consistency QUORUM or ONE');
+      const { exec, resume, keysOnly, expiry } = options;
+      const range = rangeOf(argument, options);
+      const key = options.key === undefined ? undefined : keyArgument(options.key, options.keyHex);
+      if (key !== undefined && Object.keys(range).length > 0)
+        throw usageError('--key does not go with a prefix, --from and --to');
+      const from = savedToken(resume) || (options.all === true ? 'everything' : 'now');
+      await withKv(settings, async (kv) => {
+        using ended = interruption('once');
+        const { signal } = ended;
+        const handler = exec === undefined ? undefined : new ChangeCommand(exec, options.grace);
+        try {
+          await follow(
+            kv.watch({ ...range, key, keysOnly, expiry, consistency, from, signal }),
+            resume,
+            (change) => handler?.run(change, signal) ?? writeData(lineOf(change, output)),
+          );
+        } catch (error) {
+          if (error instanceof KvError && error.field === 'from') {
+            throw usageError(
+              `${resume} holds no position of a watch of these keys; to start over, name a new file with --resume`,
+            );
+          }
+          if (!signal.aborted) throw error;
+          process.exitCode = EXIT.interrupted;
+        } finally {
+          await handler?.end();
+        }
+      });
+    });
+}
+
+/** Saves a token only when its change has been handled. */
+async function follow(
+  changes: AsyncIterable<Seen>,
+  file: string | undefined,
+  handle: (change: Seen) => Promise<unknown> | undefined,
+): Promise<void> {
+  let saved = '';
+  let isWaiting = true;
+  const silence = setTimeout(() => {
+    if (isWaiting) note('warning: the watch may be behind; see `kvctl cluster status`');
+  }, SILENT_MS);
+  try {
+    for await (const change of changes) {
+      isWaiting = false;
+      await handle(change);
+      if (file !== undefined && change.token !== saved) {
+        await dataFlushed();
+        await OutputFile.replace(file, `${change.token}\n`);
+        saved = change.token;
+      }
+      isWaiting = true;
+      silence.refresh();
+    }
+  } finally {
+    clearTimeout(silence);
+  }
+}
+
+/** Empty if there is none yet. */
+function savedToken(path: string | undefined): string {
+  if (path === undefined) return '';
+  try {
+    return readIfThere(path)?.trim() ?? '';
+  } catch (error) {
+    throw usageError(`--resume: ${path} cannot be read: ${(error as Error).message}`);
+  }
+}
+
+/** A watch has no end, so `json` is a line for each change too. */
+function lineOf(change: Seen, format: OutputFormat): string | Uint8Array {
+  const { type } = change;
+  if (type === 'resolved')
+    return isJson(format) ? `${JSON.stringify({ type, at: isoTime(change.atMs) })}\n` : '';
+  if (type === 'reset') return `${isJson(format) ? JSON.stringify({ type }) : type}\n`;
+  const entry = type === 'put' ? change : Object.assign(change, { value: undefined });
+  if (isJson(format)) return `${JSON.stringify({ type, ...entryView(entry) })}\n`;
+  if (format === 'raw') return Buffer.concat([Buffer.from(`${type}\t`), rawLine(entry)]);
+  const cells = [type.padEnd('delete'.length), bytesToDisplay(entry.key), valueStart(entry.value)];
+  return `${cells.join('  ')}  ${formatVersion(entry.version)}\n`;
+}

@@ -1,0 +1,51 @@
+import { KvError } from '../../../src/core/errors.js';
+import type { GivenUpRecord } from '../../../src/io/observations.js';
+import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
+import { formatItems } from '../../output/format.js';
+import { withNode } from '../../admin/node-reports.js';
+import { note, printRows, type Column } from '../../output/output.js';
+import { Progress } from '../../output/progress.js';
+import type { Settings } from '../../options/settings.js';
+
+const COLUMNS: readonly Column<GivenUpRecord>[] = [
+  { title: 'KEY', cell: ({ key }) => bytesToDisplay(key) },
+  { title: 'NOW', cell: ({ copied }) => (copied ? 'a copy, which may be older' : 'absent') },
+];
+
+/** `kvctl repair --accept-loss`: has one node give up its damaged records, and prints their keys. */
+export function acceptLoss(node: string, endpoint: string, settings: Settings): Promise<void> {
+  return withNode(endpoint, settings, async (client) => {
+    const rows: GivenUpRecord[] = [];
+    const progress = new Progress({ verb: 'given up', items: 'records' });
+    try {
+      await client.acceptLoss((record) => {
+        rows.push(record);
+        progress.update(rows.length);
+      });
+      const { corruptKeys } = (await client.status()).repair;
+      if (corruptKeys > 0) throw stillDamaged(node, corruptKeys);
+    } catch (error) {
+      if (rows.length === 0 || !(error instanceof KvError)) throw error;
+      // The step that failed may have had no effect, but the command has had one.
+      throw new KvError(error.code, `${error.message}; the keys that are printed were given up`, {
+        outcome: 'unknown',
+        advice: error.advice,
+      });
+    } finally {
+      progress.stop();
+      // Also after a failure: a second run would not name these keys again.
+      await printRows(settings.output, COLUMNS, rows, ({ key, copied }) => ({
+        key: bytesToJson(key),
+        copied,
+      }));
+    }
+    note(`${node} has given up ${formatItems(rows.length, 'damaged record')}.`);
+  });
+}
+
+function stillDamaged(node: string, count: number): KvError {
+  return new KvError('UNAVAILABLE', `${node} still has ${formatItems(count, 'damaged record')}`, {
+    advice:
+      'Another replica may be slow: run the command again, or stop a node that hangs. A node of release 0.1.0 must be upgraded first.',
+  });
+}

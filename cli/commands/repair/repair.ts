@@ -1,0 +1,180 @@
+import { KvError } from '../../../src/core/errors.js';
+import type { PeerRepairReport } from '../../../src/wire/messages/reports.js';
+import { formatBytes, formatCount, formatDuration } from '../../output/format.js';
+import { asKvError, unavailable, usageError, type CommandFailure } from '../../output/failure.js';
+import {
+  adviceOnSilent,
+  reportNodes,
+  withNode,
+  type NodeReport,
+} from '../../admin/node-reports.js';
+import { withoutName } from '../../admin/repair-view.js';
+import { figure, note, printRows, type Column } from '../../output/output.js';
+import { Progress } from '../../output/progress.js';
+import type { Settings } from '../../options/settings.js';
+import { acceptLoss } from './accept-loss.js';
+import { KvCommand } from '../../options/kv-command.js';
+import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
+
+/** The comparison of one node with one peer, or `unreachable` if the node did not answer. */
+export type RepairRow =
+  | (PeerRepairReport & { readonly node: string; readonly unreachable: false })
+  | {
+      readonly node: string;
+      readonly unreachable: true;
+      readonly reason: string;
+      readonly error?: KvError;
+    };
+
+const COLUMNS: readonly Column<RepairRow>[] = [
+  { title: 'NODE', cell: ({ node }) => node },
+  { title: 'WITH', cell: (row) => (row.unreachable ? '-' : row.peer) },
+  { title: 'RESULT', cell: (row) => resultOf(row) },
+  counted('KEYS', ({ differing }) => formatCount(differing)),
+  counted('PULLED', ({ pulled }) => formatCount(pulled)),
+  counted('PUSHED', ({ pushed }) => formatCount(pushed)),
+  counted('BYTES', ({ bytes }) => formatBytes(bytes)),
+  counted('TOOK', ({ durationMs }) => formatDuration(durationMs)),
+];
+
+interface Flags {
+  readonly node?: string;
+  readonly acceptLoss?: boolean;
+}
+
+export function repairCommand(): KvCommand {
+  return new KvCommand('repair', 'compare all replicas now, and repair any differences')
+    .option('--node <id>', 'compare only this node with its peers')
+    .option(
+      '--accept-loss',
+      'with --node: accept the loss of damaged records that cannot be repaired',
+    )
+    .details(
+      `
+Anti-entropy already does this in the background, one peer at a time. Use this command when you do
+not want to wait.
+
+KEYS is the number of keys that differed. PULLED counts records copied to NODE, and PUSHED counts
+records copied to its peer. Exits with 5 if some nodes could not be compared.
+
+A damaged record is normally repaired from other replicas within a minute. If there are none, or
+they are lost or damaged too, the record blocks rebuilds and membership changes. --accept-loss
+replaces it with the newest intact copy on any serving replica, which may be an older copy on the
+same node. If no copy exists, it removes the key. The printed keys may lose their latest writes, so
+start all surviving nodes first. See cluster/docs/recovery.md for the effect on locks and
+transactions.
+
+Examples:
+  kvctl repair
+  kvctl repair --node n2 && kvctl verify
+  kvctl repair --node n2 --accept-loss`,
+    )
+    .run(async (settings, { node: only, acceptLoss: accepts }: Flags) => {
+      if (accepts === true && only === undefined) {
+        throw usageError(
+          '--accept-loss needs --node',
+          '`kvctl cluster status` names the nodes with damaged records.',
+        );
+      }
+      const { nodes } = await reportNodes(settings);
+      const named = nodes.find(({ id }) => id === only);
+      if (only !== undefined && named === undefined) {
+        const known = idsOf(nodes).join(', ');
+        throw usageError(`--node: there is no node "${only}"`, `The cluster has ${known}.`);
+      }
+      if (accepts === true && named !== undefined) {
+        if (named.report === undefined)
+          throw new KvError('UNAVAILABLE', `${named.id} cannot be reached: ${named.reason}`);
+        return acceptLoss(named.id, named.endpoint, settings);
+      }
+      const rows = await repairAll(named ? [named] : nodes, settings);
+      const format = settings.output ?? 'table';
+      await printRows(format, COLUMNS, rows, viewOf);
+      if (format === 'table') note(`\n${summaryOf(rows)}`);
+      const failure = failureOf(rows, nodes);
+      if (failure !== undefined) throw failure;
+    });
+}
+
+/** One after the other, because a node refuses a comparison while another one is in progress. */
+export async function repairAll(
+  nodes: readonly NodeReport[],
+  settings: Settings,
+): Promise<RepairRow[]> {
+  using progress = new Progress({ verb: 'copied', items: 'records' });
+  const rows: RepairRow[] = [];
+  let copiedBefore = 0;
+  for (const { id: node, endpoint, reason } of nodes) {
+    const fail = (error: KvError) =>
+      void rows.push({ node, unreachable: true, reason: error.message, error });
+    const repair = (client: UnaryClient) =>
+      client.repair({
+        onProgress: ({ copied }) => progress.update(copiedBefore + copied),
+        onPeer(result) {
+          copiedBefore += result.pulled + result.pushed;
+          rows.push({ node, unreachable: false, ...result });
+        },
+      });
+    if (reason !== undefined) rows.push({ node, unreachable: true, reason });
+    else await withNode(endpoint, settings, repair).catch((error) => fail(asKvError(error)));
+  }
+  return rows;
+}
+
+export function summaryOf(rows: readonly RepairRow[]): string {
+  const done = rows.filter((row) => !row.unreachable);
+  const copied = done.reduce((sum, { pulled, pushed }) => sum + pulled + pushed, 0);
+  const bytes = done.reduce((sum, row) => sum + row.bytes, 0);
+  const isWhole = failureOf(rows) === undefined;
+  if (copied === 0) {
+    return isWhole
+      ? 'Nothing differed, so there was nothing to repair.'
+      : 'Nothing was repaired, but not all nodes could be compared.';
+  }
+  const what = `${formatCount(copied)} ${copied === 1 ? 'record was' : 'records were'} copied, with ${formatBytes(bytes)} of traffic`;
+  return isWhole
+    ? `Repaired: ${what}.`
+    : `Partly repaired: ${what}. Not all nodes could be compared.`;
+}
+
+/** Undefined if every pair of nodes was compared. Both nodes try it, and one success is enough. */
+export function failureOf(
+  rows: readonly RepairRow[],
+  nodes: readonly NodeReport[] = [],
+): CommandFailure | undefined {
+  const silent = rows.filter((row) => row.unreachable).map(({ node }) => node);
+  const pairs = rows
+    .filter((row) => !row.unreachable)
+    .map((row) => ({ ...row, pair: [row.node, row.peer].sort().join(' with ') }));
+  const compared = new Set(pairs.filter(({ complete }) => complete).map(({ pair }) => pair));
+  const apart = pairs
+    .filter(({ pair, peer }) => !compared.has(pair) && !silent.includes(peer))
+    .map(({ pair }) => pair);
+  const missing = [...silent, ...new Set(apart)];
+  if (missing.length === 0) return undefined;
+  return unavailable(
+    `could not be compared: ${missing.join(', ')}`,
+    adviceOnSilent(
+      nodes,
+      'They are not running, or cannot reach each other; see `kvctl cluster status`. They repair the rest by themselves once they are connected.',
+    ),
+  );
+}
+
+function resultOf(row: RepairRow): string {
+  if (row.unreachable) return `unreachable: ${row.reason}`;
+  if (!row.complete) return `incomplete: ${withoutName(row.peer, row.reason)}`;
+  return row.differing === 0 ? 'equal' : 'repaired';
+}
+
+function counted(title: string, cell: (row: PeerRepairReport) => string): Column<RepairRow> {
+  return figure(title, (row) => (row.unreachable ? '-' : cell(row)));
+}
+
+/** A row in machine output. Documented in cli/README.md. */
+function viewOf(row: RepairRow) {
+  if (row.unreachable) return { node: row.node, reachable: false, reason: row.reason };
+  const { unreachable: _, reason, ...rest } = row;
+  return { ...rest, reachable: true, ...(reason !== '' && { reason }) };
+}

@@ -1,0 +1,236 @@
+import { PARTITIONS } from '../../../src/core/cluster/placement.js';
+import type {
+  DifferenceReport,
+  DiskCheckReport,
+  VerifySummaryReport,
+} from '../../../src/wire/messages/reports.js';
+import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
+import { formatCount, formatDuration, formatItems } from '../../output/format.js';
+import { asKvError, differs, unavailable, type CommandFailure } from '../../output/failure.js';
+import { bestConnected, reportNodes, withNode } from '../../admin/node-reports.js';
+import { jsonText, note, renderTable, writeData, type Format } from '../../output/output.js';
+import { Progress } from '../../output/progress.js';
+import { withoutName } from '../../admin/repair-view.js';
+import { COPY_COLUMNS, copyRows, copyView } from '../../output/replica-copies.js';
+import type { Settings } from '../../options/settings.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+const DEFAULT_LISTED = 100;
+const MAX_LISTED = 10_000;
+const LIMIT_HELP = `maximum number of differing keys to list, up to ${formatCount(MAX_LISTED)}`;
+
+export interface Verification {
+  readonly summary: VerifySummaryReport;
+  /** The first differences that were found, at most --limit. */
+  readonly differences: readonly DifferenceReport[];
+  /** Nodes with damaged records. Asked for only if no difference shows them. */
+  readonly damaged?: readonly { readonly node: string; readonly records: number }[];
+  /** Only with --deep. */
+  readonly disks?: readonly CheckedDisk[] | undefined;
+}
+
+interface CheckedDisk extends DiskCheckReport {
+  readonly node: string;
+  /** Why the check did not end. */
+  readonly reason?: string;
+}
+
+export function verifyCommand(): KvCommand {
+  return new KvCommand('verify', 'compare all replicas of all keys, and show where they differ')
+    .count('--limit <n>', LIMIT_HELP, 1, MAX_LISTED, DEFAULT_LISTED)
+    .option(
+      '--deep',
+      'first make each node read all its records from disk, both by scan and by key',
+    )
+    .details(
+      `
+Reports differences without repairing them. Differing keys are checked twice, to rule out writes in
+flight. Connected replicas normally converge within seconds; \`kvctl repair\` repairs them
+immediately.
+
+By default, the command compares in-memory Merkle trees. --deep also finds undetected disk
+corruption, and keys for which a scan and a get disagree. Its running time grows with the data
+size.
+
+Exit codes:
+  0  all replicas of all keys match
+  5  a node could not be compared, and the others match
+  8  some replicas differ or are damaged
+
+Examples:
+  kvctl verify
+  kvctl verify -o json | jq '.differences[].key'`,
+    )
+    .run(async (settings, { limit, deep }: { limit: number; deep?: true }) => {
+      const found = await verify(settings, limit, deep);
+      await writeData(textOf(found, settings.output));
+      const verdict = verdictOn(found);
+      if (verdict !== undefined) throw verdict;
+    });
+}
+
+async function verify(settings: Settings, limit: number, deep?: true): Promise<Verification> {
+  const disks = deep && (await checkDisks(settings));
+  const endpoint = await bestConnected(settings);
+  using progress = new Progress({ verb: 'compared', items: 'partitions', total: PARTITIONS });
+  const differences: DifferenceReport[] = [];
+  const summary = await withNode(endpoint, settings, (node) =>
+    node.verify({
+      limit,
+      onProgress: ({ done }) => progress.update(done),
+      onDifference: (difference) => differences.push(difference),
+    }),
+  );
+  const isEqual = summary.differing === 0 && summary.compared === summary.partitions;
+  const damaged = isEqual ? await damagedNodes(settings, deep) : [];
+  return { summary, differences, disks, damaged };
+}
+
+/** The only replica of a key differs from no other, so damage must be asked for separately. */
+async function damagedNodes(settings: Settings, deep?: true) {
+  const { cluster, nodes } = await reportNodes(settings);
+  if (!deep && Math.min(cluster.replicationFactor, nodes.length) === 1)
+    note('Each key has only one replica, so nothing is compared. --deep checks the disk.');
+  return nodes
+    .map(({ id, report }) => ({ node: id, records: report?.repair.corruptKeys ?? 0 }))
+    .filter(({ records }) => records > 0);
+}
+
+async function checkDisks(settings: Settings): Promise<CheckedDisk[]> {
+  const { nodes } = await reportNodes(settings);
+  const unread = { records: 0, misread: 0, misreadKeys: [] };
+  const disks = nodes.map(({ id }): CheckedDisk => ({ node: id, ...unread }));
+  using progress = new Progress({ verb: 'read', items: 'records' });
+  const checks = nodes.map(async ({ id: node, endpoint, reason }, at) => {
+    const record = (news: Partial<CheckedDisk>): void => {
+      disks[at] = { ...(disks[at] as CheckedDisk), ...news, node };
+      progress.update(disks.reduce((sum, disk) => sum + disk.records, 0));
+    };
+    if (reason !== undefined) return record({ reason });
+    const checked = withNode(endpoint, settings, (client) => client.checkDisk(record));
+    return checked.catch((error: unknown) => record({ reason: asKvError(error).message }));
+  });
+  await Promise.all(checks);
+  return disks;
+}
+
+export function summaryLines(found: Verification): string[] {
+  const { damaged = [], disks = [] } = found;
+  return [
+    ...comparisonLines(found),
+    ...damaged.map(({ node, records }) => `${node} has ${formatItems(records, 'damaged record')}.`),
+    ...disks.map(diskLine),
+  ];
+}
+
+function diskLine({ node, records, misread, misreadKeys, reason }: CheckedDisk): string {
+  const read = `${node} has read ${formatItems(records, 'record')} from disk`;
+  if (misread > 0) {
+    return `${read}; a scan and a get disagree on ${formatCount(misread)}: ${misreadKeys.map((key) => bytesToDisplay(key)).join(', ')}`;
+  }
+  return reason === undefined ? `${read}.` : `${read}, but not all: ${withoutName(node, reason)}`;
+}
+
+function comparisonLines(found: Verification): string[] {
+  const { summary, differences } = found;
+  const { partitions, compared, differing, differingPartitions, uncompared, durationMs } = summary;
+  const took = formatDuration(durationMs);
+  const missing = uncompared.map(
+    ({ node, reason }) => `${node} was not compared: ${withoutName(node, reason)}`,
+  );
+  if (differing === 0) {
+    if (compared < partitions) {
+      const lacking = `in ${partitions - compared} of ${partitions} partitions not all replicas could be compared`;
+      return [`No difference was found, but ${lacking}. Compared in ${took}.`, ...missing];
+    }
+    const equal = verdictOn(found) === undefined ? 'All replicas of all keys are equal. ' : '';
+    return [`${equal}Compared in ${took}.`];
+  }
+  const unlisted = differing - differences.length;
+  return [
+    `${formatItems(differing, 'key')} in ${differingPartitions} of ${partitions} partitions ${differing === 1 ? 'differs' : 'differ'}.` +
+      (unlisted > 0 ? ` ${formatCount(unlisted)} of them are not shown; --limit shows more.` : '') +
+      ` Compared in ${took}.`,
+    ...missing,
+  ];
+}
+
+/** Undefined when every replica of every key was compared, and all are equal. */
+export function verdictOn(found: Verification): CommandFailure | undefined {
+  const { summary, damaged = [], disks = [] } = found;
+  const { differing, compared, partitions } = summary;
+  const misreading = disks.filter(({ misread }) => misread > 0);
+  if (misreading.length > 0) {
+    return differs(
+      `a scan and a get read keys differently on ${namesOf(misreading)}`,
+      'Stop the node, delete the file versions-ordered in its data folder, and start it: it then repairs its store. Do one node at a time.',
+    );
+  }
+  if (damaged.length > 0) {
+    return differs(
+      `records are damaged on ${namesOf(damaged)}`,
+      'Other replicas repair them by themselves. If there are none, `kvctl doctor` says what to do.',
+    );
+  }
+  if (differing > 0) {
+    return differs(
+      `replicas differ on ${formatItems(differing, 'key')}`,
+      'Connected replicas repair this by themselves; `kvctl repair` does it now. If it stays, `kvctl cluster status` shows what is wrong.',
+    );
+  }
+  if (compared === partitions) {
+    const unread = disks.filter(({ reason }) => reason !== undefined);
+    if (unread.length === 0) return undefined;
+    return unavailable(
+      `${namesOf(unread)} could not read all records`,
+      'The node must be up, within reach, and of release 0.3.0 or later; see `kvctl cluster status`.',
+    );
+  }
+  return unavailable(
+    `${namesOf(summary.uncompared)} could not be compared`,
+    'The node is down, paused, being rebuilt, or cut off from the others; see `kvctl cluster status`. Once it is connected again, differences are repaired by themselves.',
+  );
+}
+
+function namesOf(nodes: readonly { readonly node: string }[]): string {
+  return nodes.map(({ node }) => node).join(', ');
+}
+
+/** A verification in machine output. Documented in cli/README.md. */
+export function verificationView(found: Verification) {
+  const { summary, differences, damaged = [], disks } = found;
+  const { partitions, compared, differing, differingPartitions, uncompared, durationMs } = summary;
+  return {
+    equal: verdictOn(found) === undefined,
+    partitions,
+    compared,
+    differingPartitions,
+    differingKeys: differing,
+    durationMs,
+    uncompared: uncompared.map(({ node, reason }) => ({ node, reason })),
+    ...(damaged.length > 0 && { damaged }),
+    ...(disks && {
+      disks: disks.map((disk) => ({
+        ...disk,
+        misreadKeys: disk.misreadKeys.map((key) => bytesToJson(key)),
+      })),
+    }),
+    differences: differences.map(({ partition, key, replicas }) => ({
+      partition,
+      key: bytesToJson(key),
+      replicas: replicas.map(copyView),
+    })),
+  };
+}
+
+function textOf(found: Verification, format: Format): string {
+  if (format === 'json') return jsonText(format, verificationView(found));
+  if (format === 'jsonl') {
+    const { differences, ...summary } = verificationView(found);
+    const lines = [...differences.map((difference) => ({ difference })), { summary }];
+    return lines.map((line) => jsonText(format, line)).join('');
+  }
+  const table = renderTable(COPY_COLUMNS, found.differences.flatMap(copyRows));
+  if (format === 'raw') return table.replace(/^.*\n/, '');
+  return `${found.differences.length > 0 ? `${table}\n` : ''}${summaryLines(found).join('\n')}\n`;
+}

@@ -1,0 +1,70 @@
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { constants, tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { note } from '../../output/output.js';
+import { OrphanGuard } from '../../process/orphan-guard.js';
+import { loadConfig } from './config.js';
+import { serve } from './serve.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+const DEFAULT_PORT = 7101;
+const CLEAN_UP_MS = 30_000;
+
+export function devCommand(): KvCommand {
+  const cluster = new KvCommand(
+    'cluster',
+    'run a local cluster in the background, with fault injection',
+  )
+    .argument('[command...]', 'see kvctl dev cluster --help')
+    .helpOption(false)
+    .allowUnknownOption()
+    .action(() => runCluster(process.argv.slice(process.argv.indexOf('cluster') + 1)));
+  return new KvCommand('dev', 'run a single development node on 127.0.0.1 until Ctrl-C')
+    .count('--port <port>', 'port to listen on', 1, 65_535, DEFAULT_PORT)
+    .option(
+      '--data <folder>',
+      'keep data in this folder (default: a temporary folder, deleted on exit)',
+    )
+    .details(
+      `
+Examples:
+  kvctl dev
+  kvctl dev --data .quorate/dev
+  kvctl dev cluster            three nodes
+  kvctl dev cluster kill n2`,
+    )
+    .addCommand(cluster)
+    .action(runDevNode);
+}
+
+async function runDevNode(options: { port: number; data?: string }): Promise<void> {
+  const data = options.data ?? mkdtempSync(join(tmpdir(), 'quorate-dev-'));
+  const endpoint = `127.0.0.1:${options.port}`;
+  const flags = { cluster: 'dev', node: 'n1', members: `n1=${endpoint}`, replication: 1, data };
+  const where = options.port === DEFAULT_PORT ? '' : ` --endpoints ${endpoint}`;
+  if (options.data === undefined) note('The data is deleted at the end. --data FOLDER keeps it.');
+  note(`Try: npx kvctl put greeting hello${where}`);
+  try {
+    // The environment may describe a real node, which this one must not become.
+    await serve(loadConfig({ flags, environment: {}, file: undefined, isTerminal: true }));
+  } finally {
+    if (options.data === undefined) rmSync(data, { recursive: true, force: true });
+  }
+}
+
+async function runCluster(args: readonly string[]): Promise<void> {
+  const main = fileURLToPath(new URL('../../../cluster/main.js', import.meta.url));
+  const env = { ...process.env, KVCTL_CLUSTER_SCRIPT: 'npx kvctl dev cluster' };
+  process.on('SIGTERM', (signal) => child.kill(signal));
+  // A terminal sends Ctrl-C to both processes, and a second one would cut the clean-up short.
+  process.on('SIGINT', (signal) => process.stdin.isTTY || child.kill(signal));
+  const guard = new OrphanGuard(CLEAN_UP_MS);
+  const child = spawn(process.execPath, [main, ...args], { stdio: 'inherit', env });
+  if (child.pid !== undefined) guard.add(child.pid);
+  const [code, signal] = (await once(child, 'exit')) as [number | null, NodeJS.Signals];
+  if (child.pid !== undefined) guard.delete(child.pid);
+  process.exitCode = code ?? 128 + constants.signals[signal];
+}

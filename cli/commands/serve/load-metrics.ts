@@ -1,0 +1,88 @@
+import { BUCKETS_MS, sum } from '../../../src/observe/histogram.js';
+import type { Durations, LoadStatus } from '../../../src/wire/messages/reports.js';
+import { metric, type Metric, type MetricSample } from './prometheus-text.js';
+
+/** The metrics of requests, the disk, the event loop and the process. */
+export function loadMetrics(load: LoadStatus): Metric[] {
+  const { disk, loop, peers, resources: used } = load;
+  const phases = ['wait', 'lookup', 'sync'] as const;
+  const byPeer = (field: 'readP99Ms' | 'repairedAgoMs'): MetricSample[] =>
+    peers.map((peer) => ({ labels: { peer: peer.nodeId }, value: peer[field] / 1_000 }));
+  const ours = [
+    metric(
+      'requests_total',
+      'Requests of clients that were answered.',
+      load.requests.map(({ count, ...labels }) => ({ labels, value: count })),
+    ),
+    histogram(
+      'request_duration_seconds',
+      'Time from arrival to answer, without requests refused at once and waiting watches.',
+      load.durations.flatMap(({ took, ...labels }) => buckets(took, labels)),
+    ),
+    histogram(
+      'commit_duration_seconds',
+      'Phases of group commits.',
+      phases.flatMap((phase) => buckets(disk[phase], { phase })),
+    ),
+    histogram('store_read_duration_seconds', 'Lookups on the disk.', buckets(disk.reads)),
+    histogram('event_loop_delay_seconds', 'How late a timer fires.', buckets(loop.delay)),
+    metric('event_loop_busy_seconds_total', 'Time spent working.', used.loopBusyMs / 1_000),
+    metric('commit_records_total', 'Records committed.', load.commitRecords),
+    metric('commit_waiting', 'Writes that wait for the disk.', load.commitWaiting),
+    metric('hedges_total', 'Calls also asked of another replica.', load.hedges),
+    metric('peer_read_p99_seconds', 'Estimated p99 of reads and pings.', byPeer('readP99Ms')),
+    metric('last_repaired_seconds', 'Time since both were last equal.', byPeer('repairedAgoMs')),
+    metric('client_connections', 'Open channels of SDKs.', load.clientConnections),
+    metric('call_bytes', 'Large values that calls work on.', load.callBytes),
+    metric('buffer_bytes', 'Requests not started, and answers not sent.', load.bufferBytes),
+    metric('memory_waits_total', 'Calls that have waited for memory.', load.memoryWaits),
+    metric('spans_dropped_total', 'Spans that could not be exported.', load.spansDropped),
+    metric(
+      'disk_free_bytes',
+      'Free bytes of the disk of the data folder.',
+      used.diskSizeBytes ? used.diskFreeBytes : [],
+    ),
+    metric(
+      'disk_reserved_bytes',
+      'Free bytes that are kept for deletes, repairs and compactions.',
+      used.diskReservedBytes,
+    ),
+    metric('disk_size_bytes', 'Size of the disk of the data folder.', used.diskSizeBytes || []),
+    metric('heap_bytes', 'JavaScript heap in use.', used.heapBytes),
+    metric('heap_limit_bytes', 'Limit of the JavaScript heap.', used.heapLimitBytes),
+    metric('memory_limit_bytes', 'Memory of the container or machine.', used.memoryLimitBytes),
+  ];
+  return [
+    ...ours.map((each) => ({ ...each, name: `quorate_${each.name}` })),
+    metric('process_cpu_seconds_total', 'User and system CPU time.', used.cpuMs / 1_000),
+    metric('process_start_time_seconds', 'Unix time of the start.', used.startedAtMs / 1_000),
+    metric(
+      'process_resident_memory_bytes',
+      'Resident memory, with mapped files.',
+      used.residentBytes || [],
+    ),
+    metric('process_open_fds', 'Open files and connections.', used.openFiles || []),
+    metric('process_max_fds', 'Limit of open files and connections.', used.maxFiles || []),
+  ];
+}
+
+function histogram(name: string, help: string, samples: MetricSample[]): Metric {
+  return { name, help, type: 'histogram', samples };
+}
+
+const BOUNDS = [...BUCKETS_MS.map((ms) => String(ms / 1_000)), '+Inf'];
+
+function buckets(
+  { counts, sumMs }: Durations,
+  labels: Record<string, string> = {},
+): MetricSample[] {
+  return [
+    ...BOUNDS.map((le, at) => ({
+      suffix: '_bucket',
+      labels: { ...labels, le },
+      value: sum(counts.slice(0, at + 1)),
+    })),
+    { suffix: '_sum', labels, value: sumMs / 1_000 },
+    { suffix: '_count', labels, value: sum(counts) },
+  ];
+}

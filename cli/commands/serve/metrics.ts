@@ -1,0 +1,201 @@
+import { once } from 'node:events';
+import { createServer, type ServerResponse } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import { listenOptions } from '../../../src/wire/server/listen.js';
+import { NODE_STATES, type NodeStatusReport } from '../../../src/wire/messages/reports.js';
+import {
+  metric,
+  PROMETHEUS_TEXT,
+  prometheusText,
+  type Metric,
+  type MetricSample,
+} from './prometheus-text.js';
+import { loadMetrics } from './load-metrics.js';
+import { Readiness } from './readiness.js';
+
+/** Serves the status of a node to Prometheus. Each scrape reads the current status. */
+export interface MetricsServer {
+  readonly port: number;
+  close(): void;
+}
+
+/** The status of a node, or why it has not started yet. */
+export type StatusSource = () => Promise<NodeStatusReport | string>;
+
+/**
+ * Serves `/metrics`, `/health/live` and `/health/ready`. Port 0 takes a free port.
+ * Rejects if the port is in use.
+ */
+export async function serveMetrics(
+  port: number,
+  status: StatusSource,
+  host = '127.0.0.1',
+): Promise<MetricsServer> {
+  const readiness = new Readiness();
+  const server = createServer((request, response) => {
+    const [path] = (request.url ?? '').split('?', 1);
+    answer(path, status, readiness, response).catch((error: unknown) => {
+      response.writeHead(500).end(`${String(error)}\n`);
+    });
+  });
+  await once(server.listen(listenOptions(host.replace(/^\[|\]$/g, ''), port)), 'listening');
+  // Accepting fails while file handles are used up, which must not end the node.
+  server.on('error', () => {});
+  return {
+    port: (server.address() as AddressInfo).port,
+    close: () => server.close().closeAllConnections(),
+  };
+}
+
+async function answer(
+  path: string | undefined,
+  status: StatusSource,
+  readiness: Readiness,
+  response: ServerResponse,
+) {
+  const notReady = (why: string) => response.writeHead(503).end(`${why}\n`);
+  if (path === '/health/live') return response.end('ok\n');
+  if (path !== '/health/ready' && path !== '/metrics')
+    return response.writeHead(404).end('There are /metrics, /health/live and /health/ready.\n');
+  const report = await status();
+  if (typeof report === 'string') return notReady(`waiting: ${report}`);
+  if (path === '/metrics') {
+    const text = metricsText(report);
+    return response.writeHead(200, { 'content-type': PROMETHEUS_TEXT }).end(text);
+  }
+  const why = readiness.whyNotReady(report);
+  return why === undefined ? response.end(`${report.state}\n`) : notReady(why);
+}
+
+/** Units are seconds and bytes, as Prometheus recommends. */
+function statusMetrics(report: NodeStatusReport): Metric[] {
+  const { contents, hints, identity, memberChange, members, peers, repair, watches } = report;
+  const { clusterName: cluster, clusterId: cluster_id, release, transactions } = report;
+  const owedTo = (id: string) => hints.owed.find(({ target }) => target === id)?.keys ?? 0;
+  return [
+    metric('info', 'Always 1. The labels name the node, its cluster and its release.', [
+      sample({ cluster, cluster_id, release }, 1),
+    ]),
+    metric(
+      'state',
+      '1 for the current state of the node, 0 for the others. A quarantined node coordinates no writes.',
+      NODE_STATES.map((state) => sample({ state }, report.state === state)),
+    ),
+    metric('uptime_seconds', 'Time since the node started.', report.uptimeMs / 1_000),
+    metric(
+      'clock_offset_seconds',
+      'Clock of the node minus the median clock of its peers.',
+      report.offsetMs / 1_000,
+    ),
+    metric('drift_refusals_total', 'Requests refused with CLOCK_DRIFT.', report.driftRefusals),
+    metric('writes_total', 'Writes coordinated by the node.', report.writes),
+    metric('reads_total', 'Reads coordinated by the node.', report.reads),
+    metric('read_repairs_total', 'Outdated copies that reads have repaired.', report.repairs),
+    metric('shed_total', 'Requests refused with OVERLOADED.', report.shed),
+    metric('in_flight', 'Requests in flight.', report.inFlight),
+    metric('watches', 'Calls of watches that wait or are being answered.', watches?.calls ?? 0),
+    metric(
+      'watch_resolved_age_seconds',
+      'Age of the resolved timestamp of watches. Absent while nobody watches.',
+      watches?.resolvedAgeMs === undefined ? [] : [{ value: watches.resolvedAgeMs / 1_000 }],
+    ),
+    metric('members', 'Members in the list of this node.', memberChange?.members ?? 0),
+    metric('list_version', 'Version of the member list.', memberChange?.listVersion ?? 1),
+    metric(
+      'partitions_arriving',
+      'Partitions that this node has been given and does not serve yet.',
+      memberChange?.partitionsArriving ?? 0,
+    ),
+    metric('snapshots_held', 'Snapshots that are held for backups.', report.snapshots?.held ?? 0),
+    metric(
+      'last_backup_timestamp_seconds',
+      'Unix time of the last successful backup of all keys that the node took part in; 0 if none.',
+      (report.snapshots?.lastBackupMs ?? 0) / 1_000,
+    ),
+    metric(
+      'last_backup_without_roles_timestamp_seconds',
+      'Unix time of the last such backup that saved no roles and revocations; 0 if none, or without TLS.',
+      report.identity?.tls ? (report.snapshots?.lastBackupWithoutRolesMs ?? 0) / 1_000 : 0,
+    ),
+    metric(
+      'transactions_total',
+      'Attempts at transactions that this node has coordinated.',
+      (['committed', 'lost', 'aborted'] as const).map((result) =>
+        sample({ result }, transactions?.[result] ?? 0),
+      ),
+    ),
+    metric('intents', 'Keys on which a transaction is in progress.', transactions?.intents ?? 0),
+    metric('store_bytes', 'Size of the store on disk.', report.storeBytes),
+    metric(
+      'live_bytes',
+      'Estimated part of store_bytes for keys that are not deleted. Absent for some minutes after a start.',
+      contents?.liveBytes ?? [],
+    ),
+    metric('store_reads_total', 'Lookups and scans that read the disk.', report.storeReads),
+    metric('memory_bytes', 'Resident memory of the process, without files.', report.memoryBytes),
+    metric(
+      'hints_owed',
+      'Keys kept for a node that missed the write.',
+      members.map(({ nodeId }) => sample({ target: nodeId }, owedTo(nodeId))),
+    ),
+    metric('hints_delivered_total', 'Hints delivered.', hints.delivered),
+    metric('hints_dropped_total', 'Hints dropped. Anti-entropy repairs those keys.', hints.dropped),
+    metric(
+      'partitions_differing',
+      'Partitions that differed from a peer at their last comparison.',
+      repair.partitionsDiffering,
+    ),
+    metric('repaired_records_total', 'Records copied by anti-entropy.', repair.keys),
+    metric('repaired_bytes_total', 'Bytes of records copied by anti-entropy.', repair.bytes),
+    metric('corrupt_keys', 'Keys whose records fail their checksums.', repair.corruptKeys),
+    metric(
+      'trees_ready',
+      '1 once the hash trees are built, which anti-entropy needs.',
+      Number(repair.treesReady),
+    ),
+    metric(
+      'last_compared_seconds',
+      'Time since the last comparison with the peer.',
+      repair.rounds
+        .filter(({ result }) => result !== 'never')
+        .map(({ peer, agoMs }) => sample({ peer }, agoMs / 1_000)),
+    ),
+    metric(
+      'insecure',
+      '1 with --insecure, or without an identity on an address beyond loopback.',
+      Number(identity?.insecure === true),
+    ),
+    metric(
+      'identity_stale',
+      '1 while the node cannot take its identity file, and uses the one before.',
+      identity?.stale ? 1 : 0,
+    ),
+    metric(
+      'certificate_ends_seconds',
+      'Unix time at which a certificate in use expires; the 64 most urgent.',
+      (identity?.certificates ?? []).map(({ name, role, endsAtMs }) =>
+        sample({ name, role }, endsAtMs / 1_000),
+      ),
+    ),
+    metric(
+      'peer_connected',
+      '1 while the node is connected to the peer.',
+      peers.map(({ nodeId, state }) => sample({ peer: nodeId }, state === 'connected')),
+    ),
+    metric(
+      'peer_alive',
+      '1 while the node believes the peer to be alive.',
+      members.map(({ nodeId, status }) => sample({ peer: nodeId }, status === 'alive')),
+    ),
+  ];
+}
+
+function sample(labels: Record<string, string>, value: number | boolean): MetricSample {
+  return { labels, value: Number(value) };
+}
+
+export function metricsText(report: NodeStatusReport): string {
+  const metrics = statusMetrics(report).map((each) => ({ ...each, name: `quorate_${each.name}` }));
+  const load = report.load ? loadMetrics(report.load) : [];
+  return prometheusText([...metrics, ...load], { node: report.nodeId });
+}

@@ -1,0 +1,95 @@
+import { writeSync } from 'node:fs';
+import { pino } from 'pino';
+import type { Log } from '../../../src/io/ports/log.js';
+import type { NodeConfig } from '../../../src/node/settings.js';
+
+/** How much of the log is kept while it cannot be written. Later lines are dropped and counted. */
+const MAX_WAITING_BYTES = 256 * 1024;
+const RETRY_MS = 1_000;
+
+const STDERR = 2;
+
+/**
+ * The log of a node, on stderr. Often the log is on a disk that is full or has just failed, and its
+ * reader may hang. None of this may stop the node. So no call of the log throws or blocks.
+ */
+export function createNodeLog({ node, logLevel, logFormat }: NodeConfig): Log {
+  const output = new LogOutput(
+    (bytes) => writeSync(STDERR, bytes),
+    (lines, reason) => {
+      log.warn(
+        { event: 'log.lost', lines, reason },
+        `${lines} lines of this log are missing here: ${reason}`,
+      );
+    },
+  );
+  const log = pino(
+    {
+      level: logLevel,
+      base: { node },
+      timestamp: pino.stdTimeFunctions.isoTime,
+      formatters: { level: (label) => ({ level: label }) },
+    },
+    { write: (line) => output.write(logFormat === 'json' ? line : prettyLine(line)) },
+  );
+  const unfiltered = log.child({}, { level: 'info' });
+  return Object.assign(log, { always: unfiltered.info.bind(unfiltered) });
+}
+
+/**
+ * Writes each line at once if possible. Otherwise it keeps the rest, and retries at the next line
+ * and every second. So if a full disk has taken half a line, the other half follows once there is
+ * space.
+ */
+export class LogOutput {
+  #waiting = Buffer.alloc(0);
+  #lost = 0;
+  #reason = '';
+  #retry: NodeJS.Timeout | undefined;
+
+  /**
+   * `writeBytes` returns how many bytes it has written, or throws. `onLost` is called with the number of
+   * dropped lines and the reason, once lines can be written again.
+   */
+  constructor(
+    private readonly writeBytes: (bytes: Uint8Array) => number,
+    private readonly onLost: (lines: number, reason: string) => void,
+  ) {}
+
+  write(line: string): void {
+    this.#flush();
+    const bytes = Buffer.from(line);
+    const isFull = this.#waiting.length + bytes.length > MAX_WAITING_BYTES;
+    // After the first dropped line all others are dropped too, until the waiting lines are written.
+    // So there is one gap, and its warning stands exactly there.
+    if (isFull || this.#lost > 0) this.#lost += 1;
+    else this.#waiting = Buffer.concat([this.#waiting, bytes]);
+    this.#flush();
+  }
+
+  #flush(): void {
+    try {
+      while (this.#waiting.length > 0) {
+        this.#waiting = this.#waiting.subarray(this.writeBytes(this.#waiting));
+      }
+    } catch (error) {
+      const { code, message } = error as NodeJS.ErrnoException;
+      this.#reason = code === 'EAGAIN' ? 'the reader of the log was too slow' : message;
+      this.#retry ??= setInterval(() => this.#flush(), RETRY_MS).unref();
+      return;
+    }
+    clearInterval(this.#retry);
+    this.#retry = undefined;
+    const lost = this.#lost;
+    this.#lost = 0;
+    if (lost > 0) this.onLost(lost, this.#reason);
+  }
+}
+
+function prettyLine(line: string): string {
+  const { level, time, node, msg, ...fields } = JSON.parse(line) as Record<string, unknown>;
+  const rest = Object.entries(fields)
+    .map(([key, value]) => ` ${key}=${JSON.stringify(value)}`)
+    .join('');
+  return `${String(time)} ${String(level).padEnd(5)} ${String(node)} ${String(msg)}${rest}\n`;
+}

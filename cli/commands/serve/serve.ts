@@ -1,0 +1,220 @@
+import { createRequire } from 'node:module';
+import { resolve as resolvePath } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { isatty } from 'node:tty';
+import { Option } from 'commander';
+import { KvError } from '../../../src/core/errors.js';
+import type { Log } from '../../../src/io/ports/log.js';
+import type * as NodeModule from '../../../src/node/run-node.js';
+import type { NodeOptions, RunningNode } from '../../../src/node/run-node.js';
+import { camelCase, SETTINGS, type NodeConfig } from '../../../src/node/settings.js';
+import { environmentName, loadConfig } from './config.js';
+import { CommandFailure, EXIT } from '../../output/failure.js';
+import { formatBytes } from '../../output/format.js';
+import { note } from '../../output/output.js';
+import type { MetricsServer, StatusSource } from './metrics.js';
+import { systemClock } from '../../../src/io/ports/clock.js';
+import { memoryLimitBytes } from '../../../src/io/resources.js';
+import { EventLog } from '../../../src/observe/event-log.js';
+import { collectBuffersEarly } from '../../../src/io/level/native-garbage.js';
+import { collectYoungBuffers } from '../../../src/io/level/young-buffers.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+export function serveCommand(): KvCommand {
+  const command = new KvCommand('serve', 'run one node until SIGTERM or SIGINT').option(
+    '--config <file>',
+    'TOML configuration file, whose keys are the option names below [env: QUORATE_CONFIG]',
+  );
+  for (const { name, placeholder, help } of SETTINGS) {
+    const flag = placeholder === '' ? `--${name}` : `--${name} <${placeholder}>`;
+    command.addOption(new Option(flag, `${help} [env: ${environmentName(name)}]`));
+  }
+  return command
+    .details(
+      `
+Flags override environment variables, which override the configuration file. Relative paths in the
+file are resolved against its directory.
+
+Examples:
+  # A single node, reachable only from this machine
+  kvctl serve --node n1 --members n1=127.0.0.1:7101 --data ./data
+  # A cluster member with TLS
+  kvctl serve --identity n1.pem --data /var/lib/quorate
+  # A cluster member without TLS
+  kvctl serve --node n1 --members n1=10.0.0.1:7101/a,n2=10.0.0.2:7101/b,n3=10.0.0.3:7101/c --data /var/lib/quorate`,
+    )
+    .action(async (_options: unknown, self: KvCommand) => {
+      // --identity is also an option of kvctl itself, which takes it first.
+      const given = self.optsWithGlobals<Record<string, unknown>>();
+      const flags = Object.fromEntries(SETTINGS.map(({ name }) => [name, given[camelCase(name)]]));
+      const file = self.getOptionValue('config') as string | undefined;
+      const warnings: string[] = [];
+      let config: NodeConfig;
+      try {
+        config = loadConfig({
+          flags,
+          environment: process.env,
+          file: file ?? process.env['QUORATE_CONFIG'],
+          isTerminal: process.stderr.isTTY,
+          warn: (line) => warnings.push(line),
+        });
+      } catch (error) {
+        // There is no log yet. A misspelt variable may be why a setting is missing.
+        if (given['output'] === undefined) for (const line of warnings) note(`warning: ${line}`);
+        throw error;
+      }
+      const zone = given['zone'] as string | undefined;
+      await serve({ ...config, explicit: { ...config.explicit, zone } }, warnings);
+    });
+}
+
+/** A start may wait for seeds without end. So signals and health checks are handled before it. */
+export async function serve(config: NodeConfig, warnings: readonly string[] = []): Promise<void> {
+  const signalled = new Promise<NodeJS.Signals>((resolve) => {
+    // A second signal changes nothing: the stop is in progress, and takes at most `graceMs`.
+    process.on('SIGTERM', resolve).on('SIGINT', resolve);
+  });
+  // Loaded late, so that other commands start fast.
+  const { createNodeLog } = await import('./node-log.js');
+  const output = createNodeLog(config);
+  const log = new EventLog(output, systemClock);
+  ignoreSignals(log);
+  // Warnings bypass EventLog, which would leave out all but five of them.
+  for (const line of warnings) output.warn({ event: 'node.settings' }, line);
+  logSettings(config, log);
+
+  let node: RunningNode | undefined;
+  let waitsFor = 'it is starting';
+  const metrics = await metricsOf(() => node?.status() ?? Promise.resolve(waitsFor), config, log);
+  const stopping = new AbortController();
+  const onWaiting = (reason: string) => (waitsFor = reason);
+  const starting = start({ ...config, signal: stopping.signal, onWaiting }, log).then(
+    (started) => (node = started),
+  );
+  const signal = await Promise.race([signalled, starting.then(() => signalled)]);
+  log.info(
+    { event: 'node.stopping', signal, graceMs: config.graceMs },
+    `${signal}: stopping; requests in flight may take up to ${config.graceMs} ms`,
+  );
+  stopping.abort();
+  // Opening a large store cannot be cancelled, but may be cut off: nothing has been acknowledged.
+  await Promise.race([starting.catch(() => {}), sleep(config.graceMs, undefined, { ref: false })]);
+  await node?.stop();
+  metrics?.close();
+  log.info({ event: 'node.stopped' }, 'stopped');
+}
+
+async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
+  const { runNode } = loadNode();
+  collectYoungBuffers();
+  if (options.memory?.isTight === true) collectBuffersEarly();
+  const node = await runNode({ ...options, environment: process.env }, log).catch(cannotListen);
+  const { endpoint, clusterName: cluster, clusterId } = node;
+  log.info(
+    { event: 'node.started', endpoint, cluster, clusterId, pid: process.pid },
+    `node ${options.node} serves cluster ${cluster} at ${endpoint}`,
+  );
+  return node;
+}
+
+/** `import` would open over a hundred modules at once, more than a low limit of handles allows. */
+function loadNode(): typeof NodeModule {
+  const load = createRequire(import.meta.url);
+  // Node.js 22.12 warns that `require` is experimental here, in lines that would break a JSON log.
+  const emitWarning = process.emitWarning.bind(process);
+  process.emitWarning = (...args: unknown[]) => {
+    if (args[1] !== 'ExperimentalWarning') Reflect.apply(emitWarning, process, args);
+  };
+  try {
+    return load('../../../src/node/run-node.js') as typeof NodeModule;
+  } finally {
+    process.emitWarning = emitWarning;
+  }
+}
+
+function logSettings(config: NodeConfig, log: Log): void {
+  const data = resolvePath(config.data);
+  log.info({ event: 'node.settings', data }, `the data folder is ${data}`);
+  const [memoryBytes, limitBytes] = [config.memory.totalBytes, memoryLimitBytes()];
+  const memory = `the node may take ${formatBytes(memoryBytes)} of memory`;
+  if (memoryBytes <= limitBytes) log.info({ event: 'node.settings', memoryBytes }, memory);
+  else {
+    log.warn(
+      { event: 'node.settings', memoryBytes, limitBytes },
+      `${memory}, but its container or machine has ${formatBytes(limitBytes)}, so it may be killed as keys come. Lower --memory, or give it more`,
+    );
+  }
+  if (config.trustFolder) {
+    log.warn(
+      { event: 'node.trusts-folder' },
+      'started with --trust-folder: if this node has lost acknowledged writes, they may now be lost for good. Remove --trust-folder before the next start',
+    );
+  }
+  if (config.unsafeFaults) {
+    log.warn(
+      { event: 'node.takes-faults' },
+      'started with --unsafe-faults: anyone who can reach this node can disconnect it and change its clock',
+    );
+  }
+}
+
+/**
+ * Ignores signals that log rotation and operators often send to servers. By default, SIGHUP and
+ * SIGUSR2 would end Node.js, and SIGUSR1 would open a debugger.
+ */
+function ignoreSignals(log: Log): void {
+  const terminals = [0, 2].filter((fd) => isatty(fd));
+  process.on('SIGHUP', (signal) => {
+    if (terminals.some((fd) => !isatty(fd))) {
+      // The terminal was closed. Node.js cannot exit normally without it, so SIGHUP must end it.
+      process.removeAllListeners(signal);
+      process.kill(process.pid, signal);
+      return;
+    }
+    log.info(
+      { event: 'node.signalled', signal },
+      'SIGHUP: ignored. To rotate the log, copy and truncate its file (copytruncate). To change settings, restart the node',
+    );
+  });
+  for (const ignored of ['SIGUSR1', 'SIGUSR2'] as const) {
+    process.on(ignored, (signal) =>
+      log.info({ event: 'node.signalled', signal }, `${signal}: ignored`),
+    );
+  }
+}
+
+/** Starts the metrics server, if there is to be one. A port in use stops the node's start. */
+async function metricsOf(
+  status: StatusSource,
+  { metricsPort, metricsHost, data, node }: NodeConfig,
+  log: Log,
+): Promise<MetricsServer | undefined> {
+  if (metricsPort === undefined) return undefined;
+  const { serveMetrics } = await import('./metrics.js');
+  try {
+    const metrics = await serveMetrics(metricsPort, status, metricsHost);
+    log.info(
+      { event: 'node.listening', port: metrics.port },
+      `metrics are at http://${metricsHost}:${metrics.port}/metrics`,
+    );
+    return metrics;
+  } catch (error) {
+    // If the node runs already, the advice to take another port would mislead.
+    const locked = await (await import('../../../src/io/level/folder-lock.js')).lockedError(data);
+    if (locked) throw (await import('../../../src/replica/failure.js')).storeFailure(locked, node);
+    throw new CommandFailure(
+      EXIT.error,
+      'CANNOT_LISTEN',
+      `metrics-port: ${(error as Error).message}`,
+      'Find the process that uses the port with `ss -ltnp` and end it, or give another --metrics-port.',
+      { cause: error },
+    );
+  }
+}
+
+/** At a start, UNAVAILABLE means that the node cannot listen. Its usual advice would mislead. */
+function cannotListen(cause: unknown): never {
+  if (!(cause instanceof KvError) || cause.code !== 'UNAVAILABLE') throw cause;
+  const message = `listen: ${cause.message}`;
+  throw new CommandFailure(EXIT.error, 'CANNOT_LISTEN', message, cause.advice, { cause });
+}

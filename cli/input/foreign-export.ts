@@ -1,0 +1,108 @@
+import { latin1Of } from '../../src/core/bytes.js';
+import { ArraySplitter } from './array-splitter.js';
+import { BrokenInput } from './broken-input.js';
+import type { InputRecord, RecordBatches } from './record-assembler.js';
+import { readArray } from './record-reader.js';
+import type { TextInput } from './text-encoding.js';
+import { withoutFirst } from './input.js';
+
+export const FOREIGN_STORES = ['etcd', 'etcd-keys', 'consul'] as const;
+/**
+ * `etcd`: output of `etcdctl get -w json`. `etcd-keys`: the same, even if no key has a value.
+ * `consul`: output of `consul kv export`.
+ */
+export type ForeignStore = (typeof FOREIGN_STORES)[number];
+
+const ETCD_START = /^\s*\{\s*"header"\s*:\s*\{[^{}[\]]*"revision"[^{}[\]]*\}\s*/;
+const ETCD_KEYS = /^,\s*"kvs"\s*:\s*(?=\[)/;
+const ETCD_TAIL = /^(?:,"more":(?:true|false))?(?:,"count":\d+)?\}$/;
+const CONSUL_START =
+  /^\s*\[\s*\{\s*"key"\s*:\s*"(?:[^"\\]|\\.)*"\s*,\s*"flags"\s*:\s*\d+\s*,\s*"value"\s*:\s*"[\w+/]*(?:=*"|$)/;
+
+/** How many keys from etcd are held back until one of them has a value. */
+const MOST_HELD = 100_000;
+
+/** The store whose export the input looks like. */
+export function foreignStoreOf(start: Uint8Array): ForeignStore | undefined {
+  const text = latin1Of(start);
+  if (ETCD_START.test(text)) return 'etcd';
+  return CONSUL_START.test(text) ? 'consul' : undefined;
+}
+
+/** Converts the export of another store to entries like those of `kvctl export`. */
+export async function* readForeign(
+  store: ForeignStore,
+  { start, chunks, isDecoded }: TextInput,
+  note: (text: string) => void,
+): RecordBatches {
+  if (store === 'consul') {
+    let hasFlags = false;
+    for await (const records of readArray(chunks, new ArraySplitter({ isDecoded }))) {
+      hasFlags ||= someHave(records, 'flags');
+      yield records.map((record) =>
+        asEntry(record, ({ key, value }) => ({ key, value: { base64: value } })),
+      );
+    }
+    if (hasFlags)
+      note(
+        `warning: the field "flags" is not stored. To store it under keys of its own, import again with --format json --key 'consul-flags/{key}' --value flags in place of --from`,
+      );
+    return;
+  }
+  const [header = ''] = ETCD_START.exec(latin1Of(start)) ?? [];
+  const rest = latin1Of(start).slice(header.length);
+  const before = ETCD_KEYS.exec(rest)?.[0];
+  if (header === '' || (before === undefined && !ETCD_TAIL.test(rest.replace(/\s/g, '')))) {
+    throw new BrokenInput(
+      'the input does not look like output of etcdctl',
+      "Export with: etcdctl get '' --prefix -w json",
+    );
+  }
+  // For a range without keys, etcdctl prints only the header.
+  if (before === undefined) return;
+  const splitter = new ArraySplitter({ isDecoded, tail: ETCD_TAIL });
+  let hasValue = store === 'etcd-keys';
+  // etcdctl omits empty values, and with --keys-only all values. Storing empty values in their
+  // place would lose data. So the import waits for a first value, and is refused if there is none
+  // among very many keys.
+  let held: InputRecord[] = [];
+  const keys = withoutFirst(header.length + before.length, chunks);
+  for await (const records of readArray(keys, splitter)) {
+    hasValue ||= someHave(records, 'value');
+    held.push(...records.map(etcdRecord));
+    if (!hasValue && held.length <= MOST_HELD) continue;
+    if (!hasValue) throw withoutValues();
+    yield held;
+    held = [];
+  }
+  if (held.length > 0) throw withoutValues();
+  if (splitter.tail.includes('"more":true')) {
+    note(
+      'warning: the export is not complete: etcdctl was run with --limit, and etcd has more keys',
+    );
+  }
+}
+
+function withoutValues(): BrokenInput {
+  return new BrokenInput(
+    'no key has a value; was etcdctl run with --keys-only?',
+    'Export again with values. If all values are really empty, import with --from etcd-keys.',
+  );
+}
+
+type Fields = Readonly<Record<string, unknown>>;
+
+function someHave(records: readonly InputRecord[], name: string): boolean {
+  return records.some((record) => 'value' in record && (Object(record.value) as Fields)[name]);
+}
+
+function etcdRecord(record: InputRecord): InputRecord {
+  if ('problem' in record) return record;
+  const { key, value = '', lease = 0 } = Object(record.value) as Fields;
+  const entry = { key: { base64: key }, value: { base64: value } };
+  return { ...record, value: entry, isLeased: Number(lease) !== 0 };
+}
+
+function asEntry(record: InputRecord, entryOf: (fields: Fields) => unknown): InputRecord {
+  return 'problem' in record ? record : { ...record, value: entryOf(Object(record.value)) };
+}

@@ -1,0 +1,158 @@
+import { isUtf8 } from 'node:buffer';
+import { latin1Of } from '../../src/core/bytes.js';
+import { BrokenInput } from './broken-input.js';
+import { unlessFails } from '../process/system.js';
+
+/** The text of an input, converted to UTF-8. */
+export interface TextInput {
+  readonly chunks: AsyncIterable<Uint8Array>;
+  /** The beginning of `chunks`, which contain it too. Empty only if the input is. */
+  readonly start: Uint8Array;
+  /** Whether the input was converted. Offsets in `chunks` then differ from those in the input. */
+  readonly isDecoded: boolean;
+}
+
+/** Enough bytes to detect a byte order mark or UTF-16. */
+const FEWEST_BYTES = 4;
+
+/**
+ * Converts the input to UTF-8 from `encoding`. If that is undefined, UTF-16 is detected by its byte
+ * order mark or its zero bytes, and everything else counts as UTF-8, which the caller must check.
+ * Throws {@link BrokenInput} for archives and other binary files.
+ */
+export async function openText(
+  chunks: AsyncIterable<Uint8Array>,
+  encoding: string | undefined,
+): Promise<TextInput> {
+  const input = await peek(chunks, FEWEST_BYTES);
+  refuseArchive(input.start);
+  const known = encoding ?? encodingOf(input.start);
+  if (known === 'utf-8') {
+    refuseBinary(input.start);
+    return { ...input, isDecoded: false };
+  }
+  return { ...(await peek(decoded(input.chunks, known), 1)), isDecoded: true };
+}
+
+/** Decodes a whole file in UTF-8 or UTF-16. Throws {@link BrokenInput} for anything else. */
+export function decodeFile(bytes: Uint8Array): string {
+  const encoding = encodingOf(bytes);
+  try {
+    return new TextDecoder(encoding, { fatal: true }).decode(bytes);
+  } catch {
+    const lines = latin1Of(bytes).split('\n');
+    const at = lines.findIndex((line) => !isUtf8(Buffer.from(line, 'latin1')));
+    const line = Math.max(at, 0) + 1;
+    throw new BrokenInput(`line ${line} is not ${encoding}`, 'Save the file as UTF-8.');
+  }
+}
+
+/** The standard name of an encoding. Undefined if `TextDecoder` does not know it. */
+export function encodingName(label: string): string | undefined {
+  return unlessFails(() => new TextDecoder(label).encoding);
+}
+
+function encodingOf(start: Uint8Array): 'utf-8' | 'utf-16le' | 'utf-16be' {
+  if (start[0] === 0xff && start[1] === 0xfe) return 'utf-16le';
+  if (start[0] === 0xfe && start[1] === 0xff) return 'utf-16be';
+  // In UTF-16, each ASCII character has a zero byte. Its side tells the byte order.
+  const lineFeed = start.indexOf(LF);
+  const line = lineFeed === -1 ? start : start.subarray(0, lineFeed);
+  if (!line.some((byte) => byte < FIRST_IN_TEXT)) return 'utf-8';
+  if (lineFeed !== -1) {
+    if (lineFeed % 2 === 0 && start[lineFeed + 1] === 0) return 'utf-16le';
+    return lineFeed % 2 === 1 && start[lineFeed - 1] === 0 ? 'utf-16be' : 'utf-8';
+  }
+  const zerosAt = (side: number) => line.filter((byte, at) => byte === 0 && at % 2 === side).length;
+  const [even, odd] = [zerosAt(0), zerosAt(1)];
+  if (even === 0 && odd * 4 >= line.length) return 'utf-16le';
+  return odd === 0 && even * 4 >= line.length ? 'utf-16be' : 'utf-8';
+}
+
+const LF = 0x0a;
+/** A tab. Lower bytes do not occur in UTF-8 text, but are common in UTF-16. */
+const FIRST_IN_TEXT = 0x09;
+
+function refuseArchive(start: Uint8Array): void {
+  if (start[0] === 0x1f && start[1] === 0x8b) {
+    throw new BrokenInput(
+      'the input is compressed with gzip',
+      'Unpack it first: gunzip -c FILE | kvctl import',
+    );
+  }
+  if (Buffer.from(start.subarray(0, 4)).toString('latin1') === 'PK\u0003\u0004') {
+    throw new BrokenInput(
+      'the input is binary: a ZIP archive, or a spreadsheet as .xlsx or .ods',
+      'Save the sheet as "CSV UTF-8" and import that.',
+    );
+  }
+}
+
+/** Refuses a NUL in the first line. On later lines, an exported value may contain one. */
+function refuseBinary(start: Uint8Array): void {
+  if (!start.includes(0)) return;
+  const lineFeed = start.indexOf(LF);
+  const line = lineFeed === -1 ? start : start.subarray(0, lineFeed);
+  if (line.includes(0) || !isUtf8(line)) {
+    throw new BrokenInput(
+      'the input is binary, not text',
+      'If it is text in another encoding, name that with --encoding.',
+    );
+  }
+}
+
+async function* decoded(
+  chunks: AsyncIterable<Uint8Array>,
+  encoding: string,
+): AsyncGenerator<Uint8Array> {
+  const decoder = new TextDecoder(encoding, { fatal: true });
+  let line = 1;
+  const decode = (chunk?: Uint8Array): Uint8Array => {
+    try {
+      const text =
+        encoding === 'windows-1252'
+          ? windows1252(chunk ?? new Uint8Array())
+          : decoder.decode(chunk, { stream: chunk !== undefined });
+      for (let at = text.indexOf('\n'); at !== -1; at = text.indexOf('\n', at + 1)) line++;
+      return Buffer.from(text, 'utf8');
+    } catch {
+      throw new BrokenInput(
+        `the text is not ${encoding}, from about line ${line} on`,
+        'Name the right encoding with --encoding.',
+      );
+    }
+  };
+  for await (const chunk of chunks) yield decode(chunk);
+  yield decode();
+}
+
+/**
+ * Some releases of Node.js 20 to 24 decode windows-1252 as ISO 8859-1, where 0x80 to 0x9f are
+ * control characters. Here they are what Windows means: the euro sign, quotation marks, dashes.
+ */
+function windows1252(bytes: Uint8Array): string {
+  return latin1Of(bytes).replaceAll(/[\u0080-\u009f]/g, (control) =>
+    FROM_0X80.charAt(control.charCodeAt(0) - 0x80),
+  );
+}
+
+const FROM_0X80 = '€\u0081‚ƒ„…†‡ˆ‰Š‹Œ\u008dŽ\u008f\u0090‘’“”•–—˜™š›œ\u009džŸ';
+
+/** Reads at least `atLeast` bytes, if there are as many. The returned chunks start with them. */
+async function peek(
+  chunks: AsyncIterable<Uint8Array>,
+  atLeast: number,
+): Promise<{ readonly start: Uint8Array; readonly chunks: AsyncIterable<Uint8Array> }> {
+  const rest = chunks[Symbol.asyncIterator]();
+  let start: Uint8Array = new Uint8Array();
+  while (start.length < atLeast) {
+    const next = await rest.next();
+    if (next.done === true) break;
+    start = start.length === 0 ? next.value : Buffer.concat([start, next.value]);
+  }
+  async function* all(): AsyncGenerator<Uint8Array> {
+    yield start;
+    yield* { [Symbol.asyncIterator]: () => rest };
+  }
+  return { start, chunks: all() };
+}

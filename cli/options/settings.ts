@@ -1,0 +1,219 @@
+import { InvalidArgumentError, Option, type Command } from 'commander';
+import { CONSISTENCY_LEVELS, type Consistency } from '../../src/core/quorums/consistency.js';
+import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../src/core/limits.js';
+import { hexToBytes } from '../output/byte-text.js';
+import { formatDuration, parseDurationMs } from '../output/format.js';
+import { usageError } from '../output/failure.js';
+import { note, OUTPUT_FORMATS, type OutputFormat } from '../output/output.js';
+import { encodingName } from '../input/text-encoding.js';
+import type { IdentitySource } from '../../src/wire/tls/identity-source.js';
+import type { UnaryClient } from '../../src/wire/client/unary-client.js';
+import { endpointsOf } from '../../src/wire/tls/identity.js';
+import type { TraceApi } from '../../src/client/options.js';
+import { openIdentityFile } from '../../src/node/identity-file.js';
+
+export const STATUS_TIMEOUT_MS = 1_500;
+const DEFAULT_ENDPOINTS = '127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103';
+
+/** The global options, which may stand before or after the command. */
+export interface Settings {
+  readonly endpoints: readonly string[];
+  /** Without it, connections have no TLS. */
+  readonly identity?: IdentitySource | undefined;
+  /** Undefined: the default of the SDK, QUORUM. */
+  readonly consistency: Consistency | undefined;
+  readonly timeoutMs: number;
+  /**
+   * How long to wait for a member that no other node hears, so that a hung node delays a report only
+   * a little. An explicit --timeout replaces it.
+   */
+  readonly statusTimeoutMs: number;
+  /** Undefined: the command's own default. */
+  readonly output: OutputFormat | undefined;
+  readonly zone: string | undefined;
+  /** Set by `kvctl ui`, which asks all the time: returns a connection that stays open. */
+  readonly kept?: (endpoint: string, timeoutMs: number) => UnaryClient;
+  /** Called for each member whose answer is left out. Default: a warning on stderr. */
+  readonly onLeftOut?: (id: string, reason: string) => void;
+  /** Set by `kvctl trace`. `show` is called when the requests have ended. */
+  readonly tracing?:
+    { readonly api: TraceApi; show(settings: Settings): Promise<void> } | undefined;
+}
+
+export function addGlobalOptions(program: Command): Command {
+  return program
+    .addOption(
+      new Option(
+        '--endpoints <list>',
+        'initial nodes to connect to, as HOST:PORT,...; the others are discovered',
+      )
+        .env('KVCTL_ENDPOINTS')
+        .default(DEFAULT_ENDPOINTS),
+    )
+    .addOption(
+      new Option(
+        '--identity <file>',
+        'TLS identity, which also lists the nodes: a file, or NAME for ~/.quorate/NAME.pem',
+      ).env('QUORATE_IDENTITY'),
+    )
+    .addOption(
+      new Option('--consistency <level>', 'consistency level (default: QUORUM)')
+        .choices(CONSISTENCY_LEVELS)
+        .argParser(levelArgument),
+    )
+    .addOption(
+      new Option(
+        '--timeout <duration>',
+        'timeout per request, including retries, such as 500ms, 5s or 1m',
+      )
+        .default(DEFAULT_TIMEOUT_MS, '5s')
+        .argParser(timeoutArgument),
+    )
+    .option('--zone <zone>', 'local zone for LOCAL_ONE and LOCAL_QUORUM')
+    .addOption(new Option('-o, --output <format>', 'output format').choices(OUTPUT_FORMATS));
+}
+
+export function settingsOf(command: Command): Settings {
+  const options = command.optsWithGlobals<
+    Pick<Settings, 'consistency' | 'output' | 'zone' | 'tracing'> & {
+      endpoints: string;
+      identity?: string;
+      timeout: number;
+    }
+  >();
+  const identity = options.identity ? openIdentity(options.identity) : undefined;
+  const exposed = identity?.exposedFile();
+  if (exposed !== undefined) note(`warning: other users can read the private key in ${exposed}`);
+  const isDefault = (name: string) => command.getOptionValueSourceWithGlobals(name) === 'default';
+  const members = isDefault('endpoints') && identity ? endpointsOf(identity.identity) : undefined;
+  return {
+    endpoints: parseEndpoints(members ?? options.endpoints),
+    identity,
+    consistency: options.consistency,
+    timeoutMs: options.timeout,
+    statusTimeoutMs: isDefault('timeout') ? STATUS_TIMEOUT_MS : options.timeout,
+    output: options.output,
+    zone: options.zone,
+    tracing: options.tracing,
+  };
+}
+
+export const openIdentity = (given: string): IdentitySource => openIdentityFile(given, usageError);
+
+/** The output format alone, for commands that must work whatever --identity names. */
+export function outputOf(command: Command): OutputFormat {
+  return command.optsWithGlobals<{ output?: OutputFormat }>().output ?? 'table';
+}
+
+/** Parses `HOST:PORT,HOST:PORT`, with IPv6 hosts in brackets. */
+export function parseEndpoints(list: string): readonly string[] {
+  const endpoints = list
+    .split(',')
+    .map((part) => part.trim())
+    .filter((part) => part !== '');
+  if (endpoints.length === 0) throw usageError('--endpoints: is empty; give HOST:PORT,...');
+  for (const endpoint of endpoints) {
+    const match = /^(?:\[[0-9a-fA-F:.]+\]|[^:[\]/\s]+):(\d{1,5})$/.exec(endpoint);
+    const port = Number(match?.[1]);
+    if (match === null || port < 1 || port > 65_535) {
+      throw usageError(`--endpoints: "${endpoint}" is not HOST:PORT with a port of 1 to 65535`);
+    }
+  }
+  return [...new Set(endpoints)];
+}
+
+/** The options that the commands for single keys share. Each command has only some of them. */
+export interface KeyFlags {
+  readonly keyHex?: true;
+  readonly receipt?: true;
+  readonly ttl?: number;
+}
+
+export function keyArgument(key: string, isHex = false): Uint8Array {
+  if (!isHex) return Buffer.from(key, 'utf8');
+  const bytes = hexToBytes(key);
+  if (bytes !== undefined) return bytes;
+  throw usageError(`--key-hex: "${key}" is not an even number of hexadecimal digits`);
+}
+
+export const encodingOption = (): Option =>
+  new Option(
+    '--encoding <name>',
+    'input encoding, such as windows-1252, utf-16le or shift_jis (default: UTF-8, or UTF-16 if detected)',
+  ).argParser((text) => {
+    const name = encodingName(text);
+    if (name !== undefined) return name;
+    throw new InvalidArgumentError('It must be an encoding that TextDecoder of Node.js knows.');
+  });
+
+export const keyHexOption = (): Option =>
+  new Option('--key-hex', 'interpret keys as hexadecimal instead of text');
+
+/** For `argParser`. `rule` completes the sentence "It must be". */
+export function durationBetween(minMs: number, maxMs: number, rule: string) {
+  return (text: string): number => {
+    const durationMs = parseDurationMs(text) ?? 0;
+    if (durationMs >= minMs && durationMs <= maxMs) return durationMs;
+    throw new InvalidArgumentError(`It must be ${rule}.`);
+  };
+}
+
+export const durationArgument = durationBetween(
+  1,
+  Infinity,
+  'a positive duration with a unit: 500ms, 5s, 1m',
+);
+
+/** For `argParser`: how long to wait, where 0 means not at all. */
+export function waitArgument(text: string): number {
+  return parseDurationMs(text) === 0 || text === '0' ? 0 : durationArgument(text);
+}
+
+/** Parses the lifetime of a value, as in `30s`, `12h` or `7d`. Undefined if invalid or too long. */
+export function parseTtlMs(text: string): number | undefined {
+  const ttlMs = parseDurationMs(text);
+  return ttlMs !== undefined && ttlMs >= 1 && ttlMs <= MAX_TTL_MS ? ttlMs : undefined;
+}
+
+export const TTL_RULE = `a duration of 1ms to ${MAX_TTL_MS / 86_400_000}d with its unit, as in 500ms, 30s, 12h or 7d`;
+
+export const ttlArgument = durationBetween(1, MAX_TTL_MS, TTL_RULE);
+
+export const graceOption = (): Option =>
+  durationOption(
+    '--grace',
+    'how long the command has to exit after SIGTERM before it gets SIGKILL',
+    '5s',
+  );
+
+export function durationOption(name: string, description: string, byDefault: string): Option {
+  return new Option(`${name} <duration>`, description)
+    .argParser(durationArgument)
+    .default(durationArgument(byDefault), byDefault);
+}
+
+/** For `argParser`: a whole number within bounds. */
+export function countArgument(min: number, max: number): (text: string) => number {
+  return (text) => {
+    const count = /^\d{1,15}$/.test(text) ? Number(text) : Number.NaN;
+    if (count >= min && count <= max) return count;
+    throw new InvalidArgumentError(`It must be a whole number from ${min} to ${max}.`);
+  };
+}
+
+function timeoutArgument(text: string): number {
+  const timeoutMs = durationArgument(text);
+  if (timeoutMs <= MAX_TIMEOUT_MS) return timeoutMs;
+  throw new InvalidArgumentError(`The limit is ${formatDuration(MAX_TIMEOUT_MS)}.`);
+}
+
+function levelArgument(text: string): Consistency {
+  const level = CONSISTENCY_LEVELS.find((known) => known === text.toUpperCase());
+  if (level !== undefined) return level;
+  throw new InvalidArgumentError(`Allowed choices are ${CONSISTENCY_LEVELS.join(', ')}.`);
+}
+
+/** For `argParser`: names between commas. The option may be repeated. */
+export function listArgument(text: string, earlier: string[] = []): string[] {
+  return [...earlier, ...text.split(',').map((id) => id.trim())];
+}

@@ -1,0 +1,59 @@
+import { isUtf8 } from 'node:buffer';
+import { readFileSync } from 'node:fs';
+import type { Command } from 'commander';
+import { printable } from '../output/byte-text.js';
+import { usageError } from '../output/failure.js';
+import { unlessFails } from '../process/system.js';
+
+/** Advice for a key or value that was taken for an option. */
+export const AFTER_DASHES =
+  'A key or value that begins with - goes after --, and options go before it:';
+
+/** Names of commands in other stores, and what to type here instead. */
+const OTHER_NAMES: Readonly<Record<string, string>> = {
+  set: 'put KEY VALUE',
+  rm: 'del KEY',
+  delete: 'del KEY',
+  remove: 'del KEY',
+  keys: 'scan --keys-only',
+  list: 'scan',
+  status: 'cluster status',
+  health: 'cluster status',
+  members: 'cluster members',
+  member: 'cluster members',
+  nodes: 'cluster status',
+};
+
+/** The command to type instead of an unknown one. Undefined: there is no known counterpart. */
+export function commandInstead(unknown: string): string | undefined {
+  const name = unknown.toLowerCase();
+  return Object.hasOwn(OTHER_NAMES, name) ? OTHER_NAMES[name] : undefined;
+}
+
+const REPLACEMENT = '\u{fffd}';
+
+/**
+ * Refuses arguments that are not UTF-8. Node.js replaces their invalid bytes by U+FFFD, so
+ * different keys would become the same, and `del` would delete another key than the one that was
+ * typed.
+ */
+export function refuseInvalidUtf8(words: readonly string[]): void {
+  const changed = words.find((word) => word.includes(REPLACEMENT));
+  // U+FFFD itself may have been typed.
+  if (changed === undefined || unlessFails(() => isUtf8(readFileSync('/proc/self/cmdline'))))
+    return;
+  throw usageError(
+    `the argument "${printable(changed)}" is not UTF-8`,
+    'Give the key in hexadecimal digits with --key-hex; give - as the value, and pipe the value in.',
+  );
+}
+
+/** `-V` prints the release only before a command. After one it was probably meant as a value. */
+export function refuseLateVersion(program: Command, words: readonly string[]): void {
+  const at = words.findIndex((word) => word.startsWith('-V') || word === '--version');
+  const before = words.slice(0, at);
+  const command = program.commands.find((one) => before.includes(one.name()));
+  if (command === undefined) return;
+  const word = words[before.length] ?? '';
+  throw usageError(`${word} is not an option of ${command.name()}`, `${AFTER_DASHES} -- ${word}`);
+}

@@ -1,0 +1,170 @@
+import { getSystemErrorMap } from 'node:util';
+import { KvError, type ErrorCode } from '../../src/core/errors.js';
+import type { Receipt } from '../../src/core/quorums/receipt.js';
+import { formatVersion } from '../../src/core/records/version.js';
+import { describeHandles, HANDLES_ADVICE, isOutOfHandles } from '../../src/io/file-handles.js';
+import { printable } from './byte-text.js';
+
+/** Exit codes. Scripts depend on these numbers, so they never change. */
+export const EXIT = {
+  ok: 0,
+  error: 1,
+  usage: 2,
+  notFound: 3,
+  conflict: 4,
+  unavailable: 5,
+  timedOut: 6,
+  refusedIdentity: 7,
+  differs: 8,
+  /** A lock or a leadership was lost while the command still needed it. */
+  lost: 9,
+  /** By convention 128 + 2: ended by SIGINT. */
+  interrupted: 130,
+} as const;
+
+const BY_CODE: Partial<Record<ErrorCode, number>> = {
+  INVALID_ARGUMENT: EXIT.usage,
+  NO_QUORUM: EXIT.unavailable,
+  UNAVAILABLE: EXIT.unavailable,
+  OVERLOADED: EXIT.unavailable,
+  QUARANTINED: EXIT.unavailable,
+  DISK_FULL: EXIT.unavailable,
+  STALE: EXIT.unavailable,
+  TIMED_OUT: EXIT.timedOut,
+  WRONG_CLUSTER: EXIT.refusedIdentity,
+  INCOMPATIBLE: EXIT.refusedIdentity,
+  FORBIDDEN: EXIT.refusedIdentity,
+  UNAUTHENTICATED: EXIT.refusedIdentity,
+};
+
+/** Why a command fails without a {@link KvError}: an absent key, differing replicas, bad usage. */
+export class CommandFailure extends Error {
+  override readonly name = 'CommandFailure';
+
+  constructor(
+    readonly exitCode: number,
+    /** For scripts: NOT_FOUND, DIFFERS, USAGE, ... */
+    readonly code: string,
+    message: string,
+    readonly advice = '',
+    options?: ErrorOptions,
+  ) {
+    super(message, options);
+  }
+}
+
+/** The command line is wrong. Nothing was sent to the cluster. */
+export function usageError(message: string, advice = 'See --help.'): CommandFailure {
+  return new CommandFailure(EXIT.usage, 'USAGE', message, advice);
+}
+
+export function refusal(code: string, message: string, advice = ''): CommandFailure {
+  return new CommandFailure(EXIT.error, code, message, advice);
+}
+
+export function notFound(message: string, advice = ''): CommandFailure {
+  return new CommandFailure(EXIT.notFound, 'NOT_FOUND', message, advice);
+}
+
+/** A node that is needed does not answer or does not serve. */
+export function unavailable(message: string, advice: string): CommandFailure {
+  return new CommandFailure(EXIT.unavailable, 'UNAVAILABLE', message, advice);
+}
+
+export function differs(message: string, advice: string): CommandFailure {
+  return new CommandFailure(EXIT.differs, 'DIFFERS', message, advice);
+}
+
+export function exitCodeOf(error: unknown): number {
+  if (error instanceof CommandFailure) return error.exitCode;
+  return (error instanceof KvError && BY_CODE[error.code]) || EXIT.error;
+}
+
+/** For `catch`: a KvError becomes the result, and anything else is a bug. */
+export function asKvError(error: unknown): KvError {
+  if (error instanceof KvError) return error;
+  throw error;
+}
+
+/** An error as -o json and jsonl print it on stderr. Documented in cli/README.md. */
+export interface ErrorView {
+  readonly code: string;
+  readonly message: string;
+  /** `none`: it had no effect. `unknown`: it may have taken effect, or may still do so. */
+  readonly outcome: string;
+  readonly retryable: boolean;
+  readonly advice: string;
+  readonly node?: string | undefined;
+  /** Set for a LINEARIZABLE write whose outcome is unknown; `kvctl outcome` takes it. */
+  readonly requestId?: string | undefined;
+  readonly receipt?: ReceiptView | undefined;
+}
+
+export type ReceiptView = ReturnType<typeof receiptView>;
+
+export function receiptView({ coordinator, needed, answered, replicas, shadowedBy }: Receipt) {
+  return {
+    coordinator,
+    needed,
+    answered,
+    replicas: replicas.map(({ node, result, version, reason }) => ({
+      node,
+      result,
+      version: version && formatVersion(version),
+      reason: reason || undefined,
+    })),
+    shadowedBy: shadowedBy && formatVersion(shadowedBy),
+  };
+}
+
+export function errorView(error: unknown): ErrorView {
+  if (error instanceof KvError) {
+    const { code, message, outcome, retryable, advice, node, requestId } = error;
+    const receipt = error.receipt && receiptView(error.receipt);
+    return { code, message, outcome, retryable, advice, node, requestId, receipt };
+  }
+  if (error instanceof CommandFailure) return noEffect(error.code, error.message, error.advice);
+  if (isOutOfHandles(error)) return noEffect('EMFILE', describeHandles(), HANDLES_ADVICE);
+  if (isSystemError(error)) {
+    const { code, message, path, errno = 0 } = error;
+    const problem = getSystemErrorMap().get(errno)?.[1];
+    const text = path === undefined || problem === undefined ? message : `${path}: ${problem}`;
+    const advice = 'Check that the path exists, its permissions, and the free disk space.';
+    return noEffect(code, text, advice);
+  }
+  return {
+    code: 'INTERNAL',
+    message: error instanceof Error ? (error.stack ?? error.message) : String(error),
+    outcome: 'unknown',
+    retryable: false,
+    advice: 'This is a bug in kvctl. Please report it with the command that you ran.',
+  };
+}
+
+function noEffect(code: string, message: string, advice: string): ErrorView {
+  return { code, message, outcome: 'none', retryable: false, advice };
+}
+
+/** What happened, whether it may have taken effect, and what to do: one line each. */
+export function errorLines(view: ErrorView): string[] {
+  const lines = [`error: ${view.message.split('\n').map(printable).join('\n')} [${view.code}]`];
+  if (view.outcome === 'unknown') lines.push('  It may have taken effect, or may still do so.');
+  if (view.requestId !== undefined)
+    lines.push(`  To find out, run: kvctl outcome ${view.requestId}`);
+  // Before a retry, people need to know that nothing happened. Other errors say so in their advice,
+  // where it matters.
+  if (view.outcome !== 'unknown' && view.retryable) lines.push('  It had no effect.');
+  for (const replica of view.receipt?.replicas ?? []) lines.push(`  ${replicaLine(replica)}`);
+  if (view.advice !== '') lines.push(`  ${view.advice}`);
+  return lines;
+}
+
+export function replicaLine(replica: ReceiptView['replicas'][number]): string {
+  const version = replica.version === undefined ? '' : `  ${replica.version}`;
+  const reason = replica.reason === undefined ? '' : `  (${replica.reason})`;
+  return printable(`${replica.node}  ${replica.result}${version}${reason}`);
+}
+
+function isSystemError(error: unknown): error is NodeJS.ErrnoException & { code: string } {
+  return error instanceof Error && 'code' in error && 'syscall' in error;
+}

@@ -1,0 +1,92 @@
+import { compareHorizons, isAtOrBelow, readHorizons } from '../../../src/core/records/horizon.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import {
+  compareRecords,
+  formatDigest,
+  isTombstone,
+  versionOf,
+} from '../../../src/core/records/record.js';
+import { isExpired } from '../../../src/core/records/expiry.js';
+import { formatVersion, readVersion, readWallMs } from '../../../src/core/records/version.js';
+import { ALL_HORIZONS, recordKey } from '../../../src/replica/store/layout.js';
+import type { ReplicaPlace } from './evidence.js';
+import type { SimDisk } from '../world/disk.js';
+
+/** The checksum before what is sealed. */
+const SEAL_BYTES = 4;
+
+/** What a watch over horizons must know of the world. */
+export interface HorizonSight {
+  readonly keys: readonly string[];
+  replicasOf(key: string): readonly ReplicaPlace[];
+  /** The disk of a node, unless it was lost and has not been rebuilt. */
+  diskOf(node: string): SimDisk | undefined;
+}
+
+/** Looks at all disks whenever a horizon is committed somewhere for the first time. */
+export class HorizonWatch {
+  readonly behind: { readonly key: string; readonly problem: string }[] = [];
+  /** Every horizon that was committed anywhere, as text. */
+  readonly committed = new Set<string>();
+  readonly #sight: HorizonSight;
+  /** By partition. */
+  readonly #highest = new Map<number, Uint8Array>();
+
+  constructor(sight: HorizonSight) {
+    this.#sight = sight;
+  }
+
+  /** The highest horizon that any replica of the key has committed, as text; empty: none. */
+  committedFor(key: string): string {
+    const horizon = this.#highest.get(partitionOf(hash32(Buffer.from(key))));
+    return horizon === undefined ? '' : formatVersion(readVersion(horizon, 0));
+  }
+
+  /** An entry of a disk changes. */
+  onStored(node: string, storeKey: Uint8Array, value: Uint8Array | undefined): void {
+    if (storeKey[0] !== ALL_HORIZONS.gte[0] || value === undefined) return;
+    const partition = storeKey.at(-1) as number;
+    const { committed } = readHorizons(value, SEAL_BYTES);
+    if (committed.length > 0) this.committed.add(formatVersion(readVersion(committed, 0)));
+    const highest = this.#highest.get(partition) ?? new Uint8Array(0);
+    if (compareHorizons(committed, highest) <= 0) return;
+    this.#highest.set(partition, committed);
+    for (const key of this.#sight.keys) {
+      if (partitionOf(hash32(Buffer.from(key))) === partition) this.#look(node, key, committed);
+    }
+  }
+
+  #look(node: string, key: string, horizon: Uint8Array): void {
+    const storeKey = recordKey(Buffer.from(key));
+    const held: { readonly node: string; readonly record: Uint8Array | undefined }[] = [];
+    for (const place of this.#sight.replicasOf(key)) {
+      const disk = this.#sight.diskOf(place.node);
+      if (disk === undefined || disk.isFlipped(storeKey)) continue;
+      const record = disk.holds(storeKey);
+      if (record === undefined || isAtOrBelow(record, horizon)) {
+        held.push({ node: place.node, record });
+      }
+    }
+    const horizonMs = readWallMs(horizon, 0);
+    const alive = held.find(
+      ({ record }) => record !== undefined && !isTombstone(record) && !isExpired(record, horizonMs),
+    );
+    if (alive === undefined) return;
+    const other = held.find(
+      ({ record }) =>
+        record === undefined || compareRecords(record, alive.record as Uint8Array) !== 0,
+    );
+    if (other === undefined) return;
+    this.behind.push({
+      key,
+      problem: `${node} committed the horizon ${formatVersion(readVersion(horizon, 0))} while ${alive.node} has ${says(alive.record)} and ${other.node} has ${says(other.record)}`,
+    });
+  }
+}
+
+function says(record: Uint8Array | undefined): string {
+  if (record === undefined) return 'nothing';
+  const what = isTombstone(record) ? 'the tombstone' : formatDigest(record);
+  return `${formatVersion(versionOf(record))} ${what}`;
+}

@@ -1,0 +1,31 @@
+import type { Coordinator } from '../../../src/coordinator/request.js';
+import type { Node } from '../../../src/node/create-node.js';
+import type { Linker } from '../../../src/io/messages/link.js';
+import type { Peer } from '../../../src/io/messages/peer.js';
+import type { StoreOpener } from '../../../src/io/ports/store.js';
+import type { TraceApi } from '../../../src/client/options.js';
+import type { Observer } from '../../../src/observe/observer.js';
+import type { SimProcess } from '../world/process.js';
+
+/**
+ * A deliberate bug, to prove that the checker finds it. It wraps ports and parts from outside, so
+ * the code under test is unchanged.
+ */
+export interface Defect {
+  readonly name: string;
+  /** The disk of `process`, as the node sees it. */
+  store?(opener: StoreOpener, process: SimProcess): StoreOpener;
+  /** Another node's replica, as a coordinator on `process` sees it. */
+  peer?(peer: Peer, process: SimProcess): Peer;
+  /** A node's replica, as it serves others. */
+  replica?(replica: Peer, process: SimProcess): Peer;
+  /** Called with each new node. It may change any part that it can reach. */
+  node?(node: Node, process: SimProcess): void;
+  /** A node's coordinator, as it serves clients. */
+  coordinator?(coordinator: Coordinator, process: SimProcess): Coordinator;
+  /** The network, as an SDK sees it. */
+  linker?(linker: Linker, process: SimProcess): Linker;
+  /** What records the spans of a node, and those of the SDKs. They must change nothing. */
+  observer?(process: SimProcess): Observer;
+  readonly trace?: TraceApi;
+}

@@ -1,0 +1,283 @@
+import { describe, expect, test } from 'vitest';
+import type { Kv } from '../../../src/client/kv.js';
+import type { SimNode } from '../world/node.js';
+import { drawShape } from '../world/shape.js';
+import { Trace } from '../world/trace.js';
+import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
+import { World } from '../world/world.js';
+
+const LINK_MS = 0.2;
+const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
+
+/** Three nodes. Each client can reach only one of them, so that the SDK cannot avoid a fault. */
+class Stage {
+  constructor(readonly world: World) {}
+
+  node(at: number): SimNode {
+    return this.world.nodes[at] as SimNode;
+  }
+
+  async clientOf(at: number): Promise<Kv<string>> {
+    const { network } = this.world;
+    for (const other of [0, 1, 2]) if (other !== at) network.cut(3 + at, other);
+    const client = await this.world.addClient(3 + at);
+    return client['connected']().with({ timeoutMs: 30_000 });
+  }
+
+  /** Calls `change` for both directions between the node and each other node. */
+  links(at: number, change: (from: number, to: number) => void): void {
+    for (const other of [0, 1, 2].filter((one) => one !== at)) {
+      change(at, other);
+      change(other, at);
+    }
+  }
+
+  slowDown(at: number, ms: number): void {
+    this.links(at, (from, to) => this.world.network.slowDown(from, to, ms / LINK_MS));
+  }
+
+  /** How long each call took, of `callers` that repeat it for `durationMs`. Sorted. */
+  async times(durationMs: number, callers: number, call: (i: number) => Promise<unknown>) {
+    const { kernel } = this.world;
+    const endMs = kernel.nowMs + durationMs;
+    const times: number[] = [];
+    let calls = 0;
+    const repeat = async (): Promise<void> => {
+      while (kernel.nowMs < endMs) {
+        const beganMs = kernel.nowMs;
+        await call(calls++);
+        times.push(kernel.nowMs - beganMs);
+        await kernel.sleep(callers * 3);
+      }
+    };
+    await Promise.all(Array.from({ length: callers }, repeat));
+    return times.sort((a, b) => a - b);
+  }
+
+  get hedges(): number {
+    return this.node(0).node?.coordinator.counters.hedges ?? 0;
+  }
+}
+
+async function onStage(live: (stage: Stage) => Promise<void>): Promise<void> {
+  const shape = {
+    ...drawShape({ seed: 1, nodes: 3, clients: 3 }),
+    replication: 3,
+    skewMs: 0,
+    driftRate: 0,
+    tempo: { delayMs: LINK_MS, grainMs: 0, tailChance: 0 },
+    disk: { syncMs: 1, readMs: 0.1, walkMs: 0.2, openMs: 20 },
+    upkeep: DEFAULT_TEMPO,
+  };
+  const world = new World(shape, new Trace(0), ['quorum'], undefined);
+  await world.kernel.run(async () => {
+    for (const node of world.nodes) node.start();
+    await world.kernel.sleep(4_000);
+    await live(new Stage(world));
+  });
+  expect(world.problems).toEqual([]);
+}
+
+const FAULTS = {
+  'is frozen': (stage: Stage, at: number) => stage.node(at).pause(),
+  'is cut off': (stage: Stage, at: number) =>
+    stage.links(at, (from, to) => stage.world.network.cut(from, to)),
+  'has a disk that hangs': (stage: Stage, at: number) => {
+    stage.node(at).disk.slowness = 1e9;
+  },
+};
+
+const page = async (kv: Kv<string>): Promise<void> => {
+  for await (const entry of kv.scan({ prefix: 'k', limit: 5 })) void entry;
+};
+
+/** With the longest that each may take, in ms. */
+const CALLS: Record<string, [number, (kv: Kv<string>, i: number) => Promise<unknown>]> = {
+  get: [100, (kv, i) => kv.get(`k${i % 5}`)],
+  'get at ONE': [100, (kv, i) => kv.get(`absent${i}`, { consistency: 'ONE' })],
+  scan: [100, page],
+  'LINEARIZABLE get': [200, (kv, i) => kv.get(`k${i % 5}`, LINEARIZABLE)],
+  'LINEARIZABLE put': [200, (kv, i) => kv.put(`l${i % 5}`, 'w', LINEARIZABLE)],
+  transaction: [500, (kv, i) => transact(kv, `a${i % 50}`, `b${i % 50}`)],
+};
+
+function transact(kv: Kv<string>, ...keys: string[]): Promise<unknown> {
+  return kv.atomic(keys, (values) => values.map((value) => `${Number(value ?? 0) + 1}`));
+}
+
+describe.each([
+  ['is frozen', 1],
+  ['is frozen', 2],
+  ['is cut off', 1],
+  ['has a disk that hangs', 0],
+  ['has a disk that hangs', 1],
+  ['has a disk that hangs', 2],
+] as const)('n1 coordinates, and a node %s (node %i)', (fault, victim) => {
+  test('no request waits for it', async () => {
+    await onStage(async (stage) => {
+      const kv = await stage.clientOf(0);
+      const other = await stage.clientOf(victim === 1 ? 2 : 1);
+      void stage.world.kernel.sleep(200).then(() => FAULTS[fault](stage, victim));
+      const tooLong: string[] = [];
+      const run = async (name: string, limitMs: number, call: (i: number) => Promise<unknown>) => {
+        const longestMs = (await stage.times(1_000, 4, call)).at(-1) as number;
+        if (longestMs > limitMs) tooLong.push(`${name}: ${Math.round(longestMs)} ms`);
+      };
+      await Promise.all([
+        run('put', 100, (i) => other.put(`k${i % 5}`, 'v')),
+        run('rival put', 200, (i) => other.put(`l${i % 5}`, 'v', LINEARIZABLE)),
+        ...Object.entries(CALLS).map(([name, [ms, call]]) => run(name, ms, (i) => call(kv, i))),
+      ]);
+      expect(tooLong).toEqual([]);
+    });
+  });
+});
+
+test.each([1, 2])('a node that is slowed by 200 ms is soon avoided (node %i)', async (victim) => {
+  await onStage(async (stage) => {
+    const kv = await stage.clientOf(0);
+    const p99s = (durationMs: number) =>
+      Promise.all(
+        Object.values(CALLS).map(async ([, call]) => {
+          const times = await stage.times(durationMs, 1, (i) => call(kv, i));
+          return times[Math.floor(times.length * 0.99)] as number;
+        }),
+      );
+    const healthy = await p99s(500);
+    stage.slowDown(victim, 100);
+    await p99s(1_000);
+    const slowed = await p99s(1_000);
+    expect(Object.keys(CALLS).filter((_, i) => slowed[i]! > 2 * healthy[i]!)).toEqual([]);
+  });
+});
+
+test.each([
+  ['put', 100, {}],
+  ['LINEARIZABLE put', 200, LINEARIZABLE],
+] as const)('a %s soon aborts what a frozen coordinator has left', async (_, limitMs, options) => {
+  await onStage(async (stage) => {
+    const { kernel } = stage.world;
+    const [kv, doomed] = [await stage.clientOf(0), await stage.clientOf(2)];
+    transact(doomed, 'a', 'b').catch(() => {});
+    while (stage.node(0).node?.replica.open.size !== 2) await kernel.sleep(0.05);
+    stage.node(2).pause();
+    const beganMs = kernel.nowMs;
+    await kv.put('a', 'v', options);
+    expect(kernel.nowMs - beganMs).toBeLessThan(limitMs);
+  });
+});
+
+test.each(['is cut off', 'has a disk that hangs'] as const)(
+  'a feeder that %s sends its watch away within a second',
+  async (fault) => {
+    await onStage(async (stage) => {
+      const { kernel, network } = stage.world;
+      const [kv, writer] = [await stage.clientOf(0), await stage.clientOf(1)];
+      const changes = kv.watch({ prefix: 'k' })[Symbol.asyncIterator]();
+      const change = async (): Promise<void> => {
+        await writer.put('k', 'v');
+        while ((await changes.next()).value?.type !== 'put');
+      };
+      await change();
+      for (const other of [1, 2]) network.uncut(3, other);
+      // By then the SDK is connected to all nodes, and each could continue the watch.
+      await stage.times(8_000, 1, () => change().then(() => kernel.sleep(500)));
+      FAULTS[fault](stage, 0);
+      expect((await stage.times(1_000, 1, change)).at(-1)).toBeLessThan(1_000);
+    });
+  },
+);
+
+test('a backup reads its snapshot without a node that freezes', async () => {
+  await onStage(async (stage) => {
+    const { coordinator } = stage.node(0).node as NonNullable<SimNode['node']>;
+    const { kernel } = stage.world;
+    const none = new Uint8Array(0);
+    const range = { gte: none, lt: none, token: none, traceparent: none, reverse: false };
+    const call = { ...range, kind: 'snapshot', level: 'QUORUM', zone: '', limit: 10 } as const;
+    const ask = (step: 'hold' | 'page', momentMs: number) =>
+      coordinator.page(
+        { ...call, step, momentMs, keysOnly: false, valuesAfterMs: 0, timeoutMs: 30_000 },
+        stage.node(0).clock.monotonicMs() + 30_000,
+      );
+    const { momentMs } = (await ask('hold', 0)) as { momentMs: number };
+    await kernel.sleep(3_000);
+    for (const victim of [1, 2]) {
+      stage.node(victim).pause();
+      const beganMs = kernel.nowMs;
+      expect(await ask('page', momentMs)).toMatchObject({ kind: 'page' });
+      expect(kernel.nowMs - beganMs).toBeLessThan(100);
+      stage.node(victim).resume();
+      await kernel.sleep(100);
+    }
+  });
+});
+
+test('no request waits when one node after the other is cut off', async () => {
+  await onStage(async (stage) => {
+    const { network } = stage.world;
+    const kv = await stage.clientOf(0);
+    const longestMs = async (durationMs: number): Promise<number> => {
+      const all = Object.values(CALLS).map(([, call]) =>
+        stage.times(durationMs, 4, (i) => call(kv, i)),
+      );
+      return Math.max(...(await Promise.all(all)).flat());
+    };
+    for (const victim of [1, 2, 1]) {
+      FAULTS['is cut off'](stage, victim);
+      expect(await longestMs(500)).toBeLessThan(100);
+      stage.links(victim, (from, to) => network.uncut(from, to));
+      await longestMs(2_000);
+    }
+  });
+});
+
+describe.each<[string, (stage: Stage, at: number) => void]>([
+  ['links', (stage, at) => stage.links(at, (from, to) => stage.world.network.delay(from, to, 200))],
+  ['disks', (stage, at) => void (stage.node(at).disk.slowness = 200)],
+])('when the %s of all nodes become slow at once', (_what, slowDown) => {
+  test.each<[string, (kv: Kv<string>, i: number) => Promise<unknown>]>([
+    ['gets', (kv, i) => kv.get(`k${i % 50}`)],
+    ['gets and puts', (kv, i) => (i % 2 === 0 ? kv.put(`k${i}`, 'v') : kv.get(`k${i - 99}`))],
+    ['LINEARIZABLE puts', (kv, i) => kv.put(`l${i}`, 'v', LINEARIZABLE)],
+    ['scans', page],
+  ])('hardly any %s go to one more replica once that is usual', async (_name, call) => {
+    await onStage(async (stage) => {
+      const { kernel } = stage.world;
+      const kv = await stage.clientOf(0);
+      for (let i = 0; i < 50; i++) await call(kv, i);
+      for (const at of [0, 1, 2]) slowDown(stage, at);
+      let calls = 50;
+      const callUpTo = (last: number) =>
+        Promise.all(
+          Array.from({ length: 50 }, async (_, caller) => {
+            await kernel.sleep(caller / 10);
+            while (calls < last) await call(kv, calls++);
+          }),
+        );
+      await callUpTo(200);
+      const before = stage.hedges;
+      await callUpTo(600);
+      expect(stage.hedges - before).toBeLessThan(4);
+    });
+  });
+});
+
+test('hardly anything is asked twice when all nodes are slow, or the coordinator stood still', async () => {
+  await onStage(async (stage) => {
+    const kv = await stage.clientOf(0);
+    for (const at of [0, 1]) stage.slowDown(at, 50);
+    const calls = Object.values(CALLS).map(([, call]) => call);
+    const load = () =>
+      stage.times(3_000, 30, (i) =>
+        i % 4 === 0 ? kv.put(`m${i}`, 'v', LINEARIZABLE) : calls[i % 3]!(kv, i),
+      );
+    await load();
+    const before = stage.hedges;
+    const { kernel } = stage.world;
+    void kernel.sleep(1_000).then(() => stage.node(0).pause());
+    void kernel.sleep(1_500).then(() => stage.node(0).resume());
+    const { length } = await load();
+    expect(stage.hedges - before).toBeLessThan(length / 100);
+  });
+});

@@ -1,0 +1,49 @@
+import { describe, expect, test } from 'vitest';
+import { KeyOrder } from '../../../src/client/ordering/key-order.js';
+import { around } from '../../features/transactions/interference.js';
+import { lawsOf, type Law } from '../check/laws.js';
+import type { FaultName } from '../world/faults.js';
+import { run } from '../run.js';
+
+/** One data centre, in which messages still overtake each other. */
+const SHAPE = {
+  tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
+  disk: { syncMs: 1, readMs: 0.1, walkMs: 0.5, openMs: 20 },
+  replication: 3,
+  thinkMs: 20,
+  upgrades: false,
+};
+
+async function lawsBroken(seed: number, faults: FaultName[]): Promise<Law[]> {
+  const wish = { seed, nodes: 3, clients: 3, faultsMs: 1_500, workloads: ['pipelines'] } as const;
+  const { violations, isVoid } = await run({ ...wish, shape: SHAPE, faults });
+  expect(isVoid).toBe(false);
+  return lawsOf(violations);
+}
+
+describe('calls of one key that are not awaited', () => {
+  test.each<[number, FaultName[]]>([
+    [1, []],
+    [2, ['crash', 'pause']],
+    [3, ['cut', 'crash']],
+  ])('keep all laws in seed %i, with the faults %j', async (seed, faults) => {
+    expect(await lawsBroken(seed, faults)).toEqual([]);
+  });
+
+  test.each([38, 42, 53])('keep all laws in seed %i, on its own network', async (seed) => {
+    const wish = { seed, nodes: 3, clients: 3, faultsMs: 3_000, workloads: ['pipelines'] } as const;
+    expect((await run(wish)).violations).toEqual([]);
+  });
+
+  test('are seen to lose their order if a get does not wait for writes', async () => {
+    around(KeyOrder, 'follow', () => undefined);
+    expect(await lawsBroken(1, [])).toEqual(['call-order']);
+  });
+
+  test('are seen to lose it if a LINEARIZABLE write counts as ordered by its stamp', async () => {
+    around(KeyOrder, 'addWrite', (add, [write]) =>
+      add(Object.defineProperty(write, 'writeKind', { value: 'stamped' })),
+    );
+    expect(await lawsBroken(3, [])).toEqual(['call-order']);
+  });
+});

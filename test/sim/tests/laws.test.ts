@@ -1,0 +1,371 @@
+import { describe, expect, test } from 'vitest';
+import { formatVersion } from '../../../src/core/records/version.js';
+import type { Evidence, StoredRecord } from '../check/evidence.js';
+import { checkLinearizable } from '../check/linearizable.js';
+import { fromJsonLines, toJsonLines, type HistoryEntry } from '../clients/history.js';
+import { judge } from '../run.js';
+import { lawsOf, type Law } from '../check/laws.js';
+
+const REPLICAS = [
+  { node: 'n1', zone: 'z1' },
+  { node: 'n2', zone: 'z2' },
+  { node: 'n3', zone: 'z3' },
+];
+
+/** An operation of client `c1` on one key at QUORUM, from `call` to `back`. */
+function entry(
+  op: HistoryEntry['op'],
+  call: number,
+  back: number,
+  rest: Partial<HistoryEntry> = {},
+): HistoryEntry {
+  const stamps = op === 'get' || rest.version === undefined ? {} : { stamps: [rest.version] };
+  return {
+    index: call,
+    process: 'c1',
+    op,
+    key: 'k',
+    level: 'QUORUM',
+    zone: '',
+    status: 'ok',
+    callMs: call,
+    returnMs: back,
+    call,
+    return: back,
+    ...stamps,
+    ...rest,
+  };
+}
+
+/** The same on a key of rounds. */
+function lin(
+  op: HistoryEntry['op'],
+  call: number,
+  back: number,
+  rest: Partial<HistoryEntry>,
+): HistoryEntry {
+  return entry(op, call, back, { level: 'LINEARIZABLE', key: 'lin/0', ...rest });
+}
+
+function stored(version: string, value: string | undefined, node = 'n1'): StoredRecord {
+  const tombstone = value === undefined;
+  return { node, key: 'k', version, digest: `of ${version}`, tombstone, value };
+}
+
+/** Three replicas that hold `held` in the end, on whose disks `ever` has been. */
+function evidence(
+  held: StoredRecord | undefined,
+  ever: readonly StoredRecord[],
+  rest: Partial<Evidence> = {},
+): Evidence {
+  return {
+    keys: ['k'],
+    roundKeys: [],
+    replicasOf: () => REPLICAS,
+    stored: ever,
+    stampsOf: new Map(),
+    settledMs: Infinity,
+    copies: new Map(
+      REPLICAS.map(({ node }) => [node, new Map(held === undefined ? [] : [['k', held]])]),
+    ),
+    dropped: new Map(),
+    behindHorizons: [],
+    wrongTrees: [],
+    everDamaged: new Set(),
+    damaged: new Set(),
+    nodeStamps: [],
+    clocksSane: true,
+    startWallMs: 1_000,
+    clockErrorMs: 5,
+    forgot: false,
+    ...rest,
+  };
+}
+
+const A = stored('1', 'a');
+const B = stored('2', 'b');
+const putA = entry('put', 1, 2, { value: 'a', version: '1' });
+const putB = entry('put', 3, 4, { value: 'b', version: '2' });
+const readA = (call: number, back: number, rest: Partial<HistoryEntry> = {}) =>
+  entry('get', call, back, { value: 'a', version: '1', ...rest });
+const readB = (call: number, back: number, rest: Partial<HistoryEntry> = {}) =>
+  entry('get', call, back, { value: 'b', version: '2', ...rest });
+
+function lawsBroken(history: readonly HistoryEntry[], seen: Evidence): Law[] {
+  return lawsOf(judge(history, seen));
+}
+
+const stampAt = (wallMs: number) => formatVersion({ wallMs, logical: 0, writerHi: 1, writerLo: 1 });
+
+describe('the laws', () => {
+  test('hold for a history in which all is well', () => {
+    const history = [
+      putA,
+      readA(2.1, 2.2),
+      putB,
+      readB(5, 6),
+      entry('delete', 7, 8, { version: '3' }),
+    ];
+    const tombstone = stored('3', undefined);
+    expect(judge(history, evidence(tombstone, [A, B, tombstone]))).toEqual([]);
+  });
+
+  test('no-lost-writes: an acknowledged write that is gone is lost, unless something newer is there', () => {
+    expect(lawsBroken([putA], evidence(undefined, [A]))).toEqual(['no-lost-writes']);
+    expect(lawsBroken([putA, putB], evidence(B, [A, B]))).toEqual([]);
+    expect(lawsBroken([{ ...putA, status: 'unknown' }], evidence(undefined, []))).toEqual([]);
+  });
+
+  test('a round may store that a key is absent, but not in the place of a value', () => {
+    const absence = { ...stored('3', undefined), ballot: '4', isAbsence: true };
+    const read = entry('get', 5, 6, { version: '3' });
+    expect(lawsBroken([read], evidence(absence, [absence]))).toEqual([]);
+    expect(lawsBroken([putA, read], evidence(absence, [A, absence]))).toEqual([
+      'fresh-reads',
+      'no-lost-writes',
+    ]);
+  });
+
+  test('no-lost-writes: a dropped tombstone explains a missing write only if it was a delete', () => {
+    const absence = { ...stored('3', undefined), ballot: '4', isAbsence: true };
+    const dropped = new Map([['k', '4']]);
+    expect(lawsBroken([putA], evidence(undefined, [A, absence], { dropped }))).toEqual([
+      'no-lost-writes',
+    ]);
+    const history = [putA, entry('delete', 3, 4, { version: '2' })];
+    const ever = [A, stored('2', undefined), absence];
+    expect(lawsBroken(history, evidence(undefined, ever, { dropped }))).toEqual([]);
+  });
+
+  test('no-lost-writes: a write counts as acknowledged only with enough copies on disk at that moment', () => {
+    expect(lawsBroken([{ ...putA, holders: 1 }], evidence(A, [A]))).toEqual(['no-lost-writes']);
+    expect(lawsBroken([{ ...putA, holders: 1, level: 'ONE' }], evidence(A, [A]))).toEqual([]);
+  });
+
+  test('fresh-reads: a QUORUM read sees what was acknowledged before it began, and may miss what was not', () => {
+    expect(lawsBroken([putA, putB, readA(5, 6)], evidence(B, [A, B]))).toEqual(['fresh-reads']);
+    expect(lawsBroken([putA, putB, readA(3.5, 6)], evidence(B, [A, B]))).toEqual([]);
+    const unknown = { ...putB, status: 'unknown' as const };
+    expect(lawsBroken([putA, unknown, readA(5, 6)], evidence(B, [A, B]))).toEqual([]);
+  });
+
+  test('fresh-reads: reads never go backwards, whoever reads', () => {
+    const unknown = { ...putB, status: 'unknown' as const };
+    const other = { process: 'c2' };
+    expect(
+      lawsBroken([putA, unknown, readB(5, 6), readA(7, 8, other)], evidence(B, [A, B])),
+    ).toEqual(['fresh-reads']);
+    expect(
+      lawsBroken([putA, unknown, readB(5, 8), readA(7, 9, other)], evidence(B, [A, B])),
+    ).toEqual([]);
+  });
+
+  test('fresh-reads: a read must see a write if their levels overlap', () => {
+    const one = { level: 'ONE' } as const;
+    const all = { level: 'ALL' } as const;
+    const seen = evidence(B, [A, B]);
+    expect(lawsBroken([putA, putB, readA(5, 6, one)], seen)).toEqual([]);
+    expect(lawsBroken([putA, { ...putB, ...all }, readA(5, 6, one)], seen)).toEqual([
+      'fresh-reads',
+    ]);
+    expect(lawsBroken([putA, { ...putB, ...one }, readA(5, 6)], seen)).toEqual([]);
+    expect(lawsBroken([putA, { ...putB, ...one }, readA(5, 6, all)], seen)).toEqual([
+      'fresh-reads',
+    ]);
+    const local = { level: 'LOCAL_QUORUM', zone: 'z1' } as const;
+    const elsewhere = { level: 'LOCAL_QUORUM', zone: 'z2' } as const;
+    expect(lawsBroken([putA, { ...putB, ...local }, readA(5, 6, local)], seen)).toEqual([
+      'fresh-reads',
+    ]);
+    expect(lawsBroken([putA, { ...putB, ...local }, readA(5, 6, elsewhere)], seen)).toEqual([]);
+  });
+
+  test('fresh-reads: minVersion is kept', () => {
+    expect(
+      lawsBroken([putA, readA(5, 6, { minVersion: '2', level: 'ONE' })], evidence(A, [A])),
+    ).toEqual(['fresh-reads']);
+  });
+
+  test('fresh-reads: a scan that misses a key needs a deletion that explains it', () => {
+    const scan = entry('scan', 5, 6, { key: '', range: { gte: '', lt: '' }, found: [] });
+    expect(lawsBroken([putA, scan], evidence(A, [A]))).toEqual(['fresh-reads']);
+    const deletion = entry('delete', 3, 9, { version: '2', status: 'unknown', stamps: ['2'] });
+    expect(lawsBroken([putA, deletion, scan], evidence(A, [A, stored('2', undefined)]))).toEqual(
+      [],
+    );
+    // A deletion that reached no disk explains nothing.
+    expect(lawsBroken([putA, deletion, scan], evidence(A, [A]))).toEqual(['fresh-reads']);
+    const found = [{ key: 'k', version: '1', value: 'a' }];
+    expect(lawsBroken([putA, { ...scan, found }], evidence(A, [A]))).toEqual([]);
+  });
+
+  test('genuine-reads: what is read or stored was written, as it is and before', () => {
+    expect(lawsBroken([readA(1, 2)], evidence(undefined, []))).toEqual(['genuine-reads']);
+    expect(lawsBroken([putA, readA(3, 4, { value: 'b' })], evidence(A, [A]))).toEqual([
+      'genuine-reads',
+    ]);
+    const early = readA(0.1, 0.2, { process: 'c2' });
+    expect(lawsBroken([early, putA], evidence(A, [A]))).toEqual(['genuine-reads']);
+    expect(lawsBroken([putA], evidence(A, [A, B]))).toEqual(['genuine-reads']);
+    const found = [{ key: 'k', version: '1', value: 'a' }];
+    const beside = entry('scan', 5, 6, { key: '', range: { gte: 'l', lt: '' }, found });
+    expect(lawsBroken([putA, beside], evidence(A, [A]))).toEqual(['genuine-reads']);
+    // A rebuild gives up what a horizon has passed, with a tombstone under the same version.
+    const givenUp = [A, stored('1', undefined)];
+    const dropped = new Map([['k', '1']]);
+    expect(lawsBroken([putA], evidence(A, givenUp))).toEqual(['genuine-reads']);
+    expect(lawsBroken([putA], evidence(A, givenUp, { dropped, forgot: true }))).toEqual([]);
+  });
+
+  test('equal-replicas: replicas are equal in the end, apart from keys that a disk has damaged', () => {
+    const copies = new Map([
+      ['n1', new Map([['k', A]])],
+      ['n2', new Map([['k', A]])],
+      ['n3', new Map<string, StoredRecord>()],
+    ]);
+    expect(lawsBroken([putA], evidence(A, [A], { copies }))).toEqual(['equal-replicas']);
+    expect(lawsBroken([putA], evidence(A, [A], { copies, damaged: new Set(['k']) }))).toEqual([]);
+    const stray = new Map([...evidence(A, [A]).copies, ['n4', new Map([['k', A]])]]);
+    expect(lawsBroken([putA], evidence(A, [A], { copies: stray }))).toEqual(['equal-replicas']);
+  });
+
+  test('unique-versions: versions are issued once, grow on each node, and are above what their client knew', () => {
+    const again = entry('put', 3, 4, { value: 'a', version: '1' });
+    expect(lawsBroken([putA, again], evidence(A, [A]))).toContain('unique-versions');
+    const nodeStamps = [
+      { node: 'n1', disk: 0, wallMs: 1, version: '5' },
+      { node: 'n2', disk: 0, wallMs: 1, version: '4' },
+      { node: 'n1', disk: 0, wallMs: 1, version: '5' },
+    ];
+    const onAnother = nodeStamps.map((stamp, at) => ({ ...stamp, disk: at }));
+    expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: onAnother }))).toEqual([]);
+    expect(lawsBroken([putA], evidence(A, [A], { nodeStamps }))).toEqual(['unique-versions']);
+    const first = { node: 'n1', disk: 0, wallMs: 5_000, version: stampAt(5_000) };
+    const lower = { ...first, wallMs: 4_900, version: stampAt(4_900) };
+    expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: [first, lower] }))).toEqual([
+      'unique-versions',
+    ]);
+    // Its wall was set back by more than stamps may be ahead.
+    const left = [first, { ...lower, wallMs: 1_000 }];
+    expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: left }))).toEqual([]);
+    const low = entry('put', 5, 6, { value: 'c', version: '1.5' });
+    const history = [putA, putB, low];
+    const ever = [A, B, stored('1.5', 'c')];
+    expect(lawsBroken(history, evidence(B, ever))).toEqual(['unique-versions']);
+    expect(lawsBroken([putA, putB, { ...low, process: 'c2' }], evidence(B, ever))).toEqual([]);
+    expect(lawsBroken(history, evidence(B, ever, { clocksSane: false }))).toEqual([]);
+  });
+
+  test('retries-apply-once: a write is stored under one version, however often it was stamped', () => {
+    const twice = { ...putA, version: '2', stamps: ['1', '2'] };
+    expect(lawsBroken([twice], evidence(stored('2', 'a'), [A, stored('2', 'a')]))).toEqual([
+      'retries-apply-once',
+    ]);
+    expect(lawsBroken([twice], evidence(stored('2', 'a'), [stored('2', 'a')]))).toEqual([]);
+  });
+
+  test('failures-have-no-effect: what failed with outcome none is nowhere', () => {
+    expect(lawsBroken([{ ...putA, status: 'fail' }], evidence(A, [A]))).toEqual([
+      'failures-have-no-effect',
+    ]);
+    expect(lawsBroken([{ ...putA, status: 'fail' }], evidence(undefined, []))).toEqual([]);
+  });
+
+  test('linearizable: LINEARIZABLE operations have one order', () => {
+    const level = { level: 'LINEARIZABLE' } as const;
+    const history = [putA, putB, readB(5, 6), readB(7, 8)].map((one) => ({ ...one, ...level }));
+    expect(lawsBroken(history, evidence(B, [A, B]))).toEqual([]);
+    const stale = history.map((one) =>
+      one.index === 7 ? { ...one, value: 'a', version: '1' } : one,
+    );
+    expect(lawsBroken(stale, evidence(B, [A, B]))).toContain('linearizable');
+  });
+
+  test('linearizable: what the checker cannot tell counts neither as kept nor as broken', () => {
+    const twice = [lin('put', 1, 4, { value: 'a' }), lin('put', 2, 3, { value: 'b' })];
+    const history = [...twice, lin('get', 5, 6, { value: 'a' }), lin('get', 7, 8, { value: 'b' })];
+    const laws = (most?: number): string[] => lawsOf(checkLinearizable(history, most));
+    expect(laws(1)).toEqual(['undecided']);
+    expect(laws()).toEqual(['linearizable']);
+  });
+
+  test('linearizable: a value that expires is gone for good, and a lost compare-and-set tells what was there', () => {
+    const put = lin('put', 1, 2, { value: 'a', version: '1', ttlMs: 100 });
+    const laws = (...more: HistoryEntry[]): Law[] =>
+      lawsBroken([put, ...more], evidence(undefined, []));
+    const gone = lin('get', 5, 6, { version: '2' });
+    const there = (call: number): HistoryEntry =>
+      lin('get', call, call + 1, { value: 'a', version: '1' });
+    expect(laws(there(3), gone)).toEqual([]);
+    expect(laws(gone, there(7))).toEqual(['linearizable']);
+    const lost = (call: number, told: string): HistoryEntry =>
+      lin('cas', call, call + 1, {
+        value: 'c',
+        expected: 'x',
+        swapped: false,
+        version: '1',
+        found: [{ key: 'lin/0', value: told, version: '1' }],
+      });
+    expect(laws(lost(3, 'a'), gone)).toEqual([]);
+    expect(laws(gone, lost(7, 'a'))).toEqual(['linearizable']);
+    expect(laws(lost(3, 'b'))).toEqual(['linearizable']);
+  });
+
+  test('monotonic-reads: reads of keys that rounds write go by the last change, and never back', () => {
+    const seen = evidence(undefined, [], { roundKeys: ['lin/0'] });
+    const read = (at: number, version: string): HistoryEntry =>
+      entry('get', at, at + 1, { key: 'lin/0', value: `v${version}`, version });
+    const put = lin('put', 1, 2, { value: 'v2', version: '2' });
+    expect(lawsBroken([put, read(3, '2'), read(5, '3'), read(7, '3')], seen)).toEqual([]);
+    expect(lawsBroken([put, read(3, '1')], seen)).toEqual(['monotonic-reads']);
+    expect(lawsBroken([read(3, '3'), read(5, '2')], seen)).toEqual(['monotonic-reads']);
+    expect(lawsBroken([read(3, '3'), { ...read(5, '2'), level: 'ONE' }], seen)).toEqual([]);
+    const scan = entry('scan', 5, 6, {
+      key: '',
+      range: { gte: 'lin/', lt: '' },
+      found: [{ key: 'lin/0', version: '2', value: 'v2' }],
+    });
+    expect(lawsBroken([read(3, '3'), scan], seen)).toEqual(['monotonic-reads']);
+    const gone = entry('get', 5, 6, { key: 'lin/0', version: '' });
+    expect(
+      lawsBroken([read(3, '3'), gone], { ...seen, dropped: new Map([['lin/0', '4']]) }),
+    ).toEqual([]);
+    expect(lawsBroken([read(3, '3'), gone], seen)).toEqual(['monotonic-reads']);
+  });
+
+  test('expiry: what has expired is not read, give or take the error of clocks, and what has not is', () => {
+    // Stamped 10 ms after the start, it expires 20 ms later.
+    const version = formatVersion({ wallMs: 1_010, logical: 0, writerHi: 0, writerLo: 0 });
+    const put = entry('put', 1, 2, { value: 'a', version, ttlMs: 20 });
+    const held = { ...stored(version, 'a'), expiresAtMs: 1_030 };
+    const seen = evidence(held, [held]);
+    const found = (call: number, back: number) => entry('get', call, back, { value: 'a', version });
+    const gone = (call: number, back: number) => entry('get', call, back, { version });
+    expect(lawsBroken([put, found(3, 34), gone(35, 36)], seen)).toEqual([]);
+    expect(lawsBroken([put, found(34, 60), gone(24, 25)], seen)).toEqual([]);
+    expect(lawsBroken([put, found(35, 36)], seen)).toEqual(['expiry']);
+    expect(lawsBroken([put, gone(23, 24)], seen)).toEqual(['expiry']);
+    const scan = (call: number, back: number) =>
+      entry('scan', call, back, { key: '', range: { gte: '', lt: '' }, found: [] });
+    expect(lawsBroken([put, scan(24, 25)], seen)).toEqual([]);
+    expect(lawsBroken([put, scan(23, 24)], seen)).toEqual(['fresh-reads']);
+  });
+
+  test('expiry: a record expires as long after its stamp as was asked', () => {
+    const version = formatVersion({ wallMs: 1_010, logical: 0, writerHi: 0, writerLo: 0 });
+    const put = entry('put', 1, 2, { value: 'a', version, ttlMs: 20 });
+    const later = { ...stored(version, 'a'), expiresAtMs: 1_031 };
+    const never = stored(version, 'a');
+    expect(lawsBroken([put], evidence(later, [later]))).toEqual(['expiry']);
+    expect(lawsBroken([put], evidence(never, [never]))).toEqual(['expiry']);
+  });
+
+  test('histories survive being written as JSON lines', () => {
+    const history = [
+      putA,
+      readA(2.1, 2.2),
+      { ...putB, status: 'unknown' as const, code: 'TIMED_OUT' as const },
+    ];
+    expect(fromJsonLines(toJsonLines(history))).toEqual(history);
+  });
+});

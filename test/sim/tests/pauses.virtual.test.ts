@@ -1,0 +1,230 @@
+import { describe, expect, test } from 'vitest';
+import type { Kv } from '../../../src/client/kv.js';
+import type { Link, NodeCall } from '../../../src/io/messages/link.js';
+import { lawsOf } from '../check/laws.js';
+import type { Defect } from '../defects/defect.js';
+import type { SimNode } from '../world/node.js';
+import {
+  checkPauses,
+  KINDS,
+  p99sOf,
+  Scene,
+  SILENCES,
+  SLOWDOWNS,
+  timeRequests,
+  type Fault,
+  type Kind,
+} from './pauses.js';
+import { wrapLinker, wrapPeer } from '../defects/wrap.js';
+
+const ALL_KINDS = Object.keys(KINDS) as Kind[];
+/** Plain requests go to all nodes. A watch has one feeder, and rounds have one coordinator. */
+const VICTIMS: Partial<Record<Kind, number[]>> = {
+  watch: [0, 1, 2],
+  'LINEARIZABLE get': [0, 1],
+  'LINEARIZABLE put': [0, 1],
+  transaction: [0, 1],
+};
+
+describe.each(Object.keys(SILENCES) as Fault[])('while one node is %s', (fault) => {
+  test.each(ALL_KINDS)('no %s fails or waits long', async (kind) => {
+    for (const node of VICTIMS[kind] ?? [0]) {
+      const timed = await timeRequests({ kind, fault, node, faultMs: 1_000 });
+      expect(checkPauses(kind, timed)).toEqual([]);
+    }
+  });
+});
+
+describe.each(Object.keys(SLOWDOWNS) as Fault[])('a second after one node is %s', (fault) => {
+  const kinds: Kind[] = ['put', 'get', 'scan page', 'LINEARIZABLE put', 'transaction'];
+  test.each(kinds)('the p99 of a %s is at most twice the healthy one', async (kind) => {
+    // A coordinator may first read from the slow node after that second, which delays a request or
+    // three. One run has too few requests for a p99 that allows for those.
+    const timed = [];
+    for (const seed of [1, 2, 3])
+      timed.push(...(await timeRequests({ kind, fault, node: 0, faultMs: 4_000, seed })));
+    const { healthyMs, faultyMs } = p99sOf(timed);
+    expect(faultyMs).toBeLessThanOrEqual(2 * healthyMs);
+  });
+});
+
+test('the law of pauses sees an SDK whose hedges go to the silent node again', async () => {
+  const firstLinks = new WeakMap<NodeCall['record'], Link>();
+  const defect: Defect = {
+    name: 'a hedge goes where the first attempt went',
+    linker: (linker) =>
+      wrapLinker(linker, (call, link) => {
+        if (call.kind === 'put' && !firstLinks.has(call.record)) firstLinks.set(call.record, link);
+        (firstLinks.get(call.record) ?? link).send(call);
+      }),
+  };
+  const timed = await timeRequests({ kind: 'put', fault: 'frozen', node: 0, defect });
+  expect(lawsOf(checkPauses('put', timed))).toEqual(['no-pause']);
+});
+
+type Request = (kv: Kv<string>, turn: number) => Promise<unknown>;
+const plain: Request = (kv, turn) =>
+  turn % 2 === 0 ? kv.put(`key/${turn % 100}`, 'v') : kv.get(`key/${turn % 100}`);
+
+const hot: Request = (kv) => kv.put('hot', 'v', { consistency: 'LINEARIZABLE' });
+
+describe('under 1 % of requests are sent twice', () => {
+  const REQUESTS = 1_600;
+
+  /** Makes the requests from 16 callers, and calls `midway` after a quarter of them. */
+  function hedgedOf(request: Request, midway: (scene: Scene) => void, connections = 1) {
+    const scene = new Scene(1);
+    return scene.play(async (first) => {
+      const kvs = [first];
+      while (kvs.length < connections) kvs.push(await scene.connect(3));
+      let turn = 0;
+      const callers = Array.from({ length: 16 }, async (_, i) => {
+        while (turn < REQUESTS) {
+          if (turn === REQUESTS / 4) midway(scene);
+          await request(kvs[i % connections] as Kv<string>, turn++);
+        }
+      });
+      await Promise.all(callers);
+      return kvs.reduce((sum, kv) => sum + kv.cluster().hedgedRequests, 0);
+    });
+  }
+
+  test.each<[string, (scene: Scene) => void]>([
+    ['without a fault', () => {}],
+    [
+      'when 50 ms come between all machines',
+      ({ world }) => {
+        for (const from of world.hosts())
+          for (const to of world.hosts()) world.network.delay(from, to, 50);
+      },
+    ],
+    [
+      'when all disks become slow',
+      ({ world }) => world.nodes.forEach(({ disk }) => (disk.slowness = 200)),
+    ],
+    [
+      'when all nodes freeze for a while',
+      ({ world }) => {
+        for (const node of world.nodes) node.pause();
+        world.kernel.schedule(300, undefined, () => world.nodes.forEach((node) => node.resume()));
+      },
+    ],
+    [
+      'when the client is blocked for a while',
+      ({ world, processes: [client] }) => {
+        client?.pause();
+        world.kernel.schedule(500, undefined, () => client?.resume());
+      },
+    ],
+  ])('%s', async (_, midway) => {
+    expect(await hedgedOf(plain, midway)).toBeLessThan(REQUESTS / 100);
+  });
+
+  test('when many connections change one key', async () => {
+    expect(await hedgedOf(hot, () => {}, 16)).toBeLessThan(REQUESTS / 100);
+  });
+});
+
+test('a long wait for a lock is no silence', async () => {
+  const scene = new Scene(1);
+  await scene.play(async (kv) => {
+    const lock = await (await scene.connect(4)).lock('job');
+    const waiting = kv.lock('job');
+    await scene.world.kernel.sleep(5_000);
+    await lock.release();
+    await waiting;
+    expect(kv.cluster().hedgedRequests).toBe(0);
+    expect(kv.cluster().members.filter(({ lagging }) => lagging)).toEqual([]);
+  });
+});
+
+test.each([0, 1, 2])(
+  'a waiter gets a lock at once, and a connection closes at once, with node %i frozen',
+  async (node) => {
+    const scene = new Scene(1);
+    const { kernel, nodes } = scene.world;
+    await scene.play(async (kv) => {
+      const lock = await (await scene.connect(4)).lock('job');
+      const waiting = kv.lock('job');
+      // Shortly before a round of pings, which the frozen node leaves unanswered.
+      await kernel.sleep(1_850);
+      nodes[node]?.pause();
+      const frozenMs = kernel.nowMs;
+      await lock.release();
+      await (await waiting).release();
+      await kernel.sleep(150);
+      await kv.close();
+      expect(kernel.nowMs - frozenMs).toBeLessThan(600);
+    });
+  },
+);
+
+test.each([0, 1, 2].flatMap((cut) => [1, 2].map((after) => [cut, (cut + after) % 3])))(
+  'a busy watch leaves node %i soon after a cut, although node %i was frozen before',
+  async (cut, frozen) => {
+    const scene = new Scene(1);
+    const { world } = scene;
+    const { kernel, nodes } = world;
+    await scene.play(async (kv) => {
+      const change = await KINDS.watch.caller(kv, scene);
+      let turn = 0;
+      const longestIn = async (forMs: number): Promise<number> => {
+        let longestMs = 0;
+        for (const untilMs = kernel.nowMs + forMs; kernel.nowMs < untilMs;) {
+          const beganMs = kernel.nowMs;
+          await change('key/0', turn++);
+          longestMs = Math.max(longestMs, kernel.nowMs - beganMs);
+          await kernel.sleep(25);
+        }
+        return longestMs;
+      };
+      await longestIn(2_500);
+      nodes[frozen]?.pause();
+      await longestIn(1_900);
+      nodes[frozen]?.resume();
+      await longestIn(2_500);
+      SILENCES['cut off from its peers'](world, nodes[cut] as SimNode);
+      expect(await longestIn(1_500)).toBeLessThanOrEqual(KINDS.watch.boundMs);
+    });
+  },
+);
+
+test('commits whose calls were lost do not hold up their keys for long', async () => {
+  let isLosing = false;
+  const defect: Defect = {
+    name: 'calls between nodes are lost',
+    peer: (peer) =>
+      wrapPeer(peer, {
+        apply: (call, slot) => (isLosing ? undefined : peer.apply(call, slot)),
+        prepare: (call, slot) => (isLosing ? undefined : peer.prepare(call, slot)),
+      }),
+  };
+  const scene = new Scene(1, defect);
+  const { kernel } = scene.world;
+  await scene.play(async (kv) => {
+    const commit = () => kv.transaction().put('a', 'v').put('b', 'v').commit({ timeoutMs: 1_000 });
+    isLosing = true;
+    kernel.schedule(100, undefined, () => (isLosing = false));
+    await expect(commit()).rejects.toMatchObject({ code: 'TIMED_OUT' });
+    await expect(commit()).resolves.toMatchObject({ committed: true });
+  });
+});
+
+test('hundreds of commits at once leave a node that freezes within their bound', async () => {
+  const scene = new Scene(1);
+  const { kernel, nodes } = scene.world;
+  await scene.play(async (kv) => {
+    for (const node of nodes) {
+      const commits = Array.from({ length: 256 }, (_, i) =>
+        kv.transaction().put(`a${i}`, 'v').put(`b${i}`, 'v').commit(),
+      );
+      await kernel.sleep(2);
+      node.pause();
+      const frozenMs = kernel.nowMs;
+      await Promise.all(commits);
+      expect(kernel.nowMs - frozenMs).toBeLessThan(KINDS.transaction.boundMs);
+      node.resume();
+      await kernel.sleep(5_000);
+    }
+  });
+});
