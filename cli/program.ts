@@ -15,7 +15,8 @@ import { explainCommand } from './commands/repair/explain.js';
 import { exportCommand } from './commands/import/export.js';
 import { getCommand } from './commands/keys/get.js';
 import { importCommand } from './commands/import/import.js';
-import { electCommand, lockCommand } from './commands/coordination/lease-command.js';
+import { electCommand } from './commands/coordination/elect.js';
+import { lockCommand } from './commands/coordination/lock.js';
 import { nodeCommand } from './commands/diagnose/node.js';
 import { outcomeCommand } from './commands/coordination/outcome.js';
 import { putCommand } from './commands/keys/put.js';
@@ -23,7 +24,9 @@ import { repairCommand } from './commands/repair/repair.js';
 import { sagaCommand } from './commands/coordination/saga.js';
 import { transactCommand } from './commands/coordination/transact.js';
 import { scanCommand } from './commands/keys/scan.js';
-import { countCommand, duCommand, lsCommand } from './commands/keys/listing.js';
+import { countCommand } from './commands/keys/count.js';
+import { duCommand } from './commands/keys/du.js';
+import { lsCommand } from './commands/keys/ls.js';
 import { verifyCommand } from './commands/repair/verify.js';
 import { devCommand } from './commands/serve/dev.js';
 import { watchCommand } from './commands/keys/watch.js';
@@ -39,12 +42,9 @@ import { slowCommand } from './commands/diagnose/slow.js';
 import { eventsCommand } from './commands/diagnose/events.js';
 import { traceCommand } from './commands/diagnose/trace.js';
 import { uiCommand } from './commands/diagnose/ui.js';
-import {
-  completeCommand,
-  completionCommand,
-  echoServerCommand,
-  versionCommand,
-} from './commands/meta/completion.js';
+import { completeCommand, completionCommand } from './commands/meta/completion.js';
+import { echoServerCommand } from './commands/bench/echo-server.js';
+import { versionCommand } from './commands/meta/version.js';
 
 /** The commands, under their titles in the help. */
 const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {

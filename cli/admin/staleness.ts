@@ -6,7 +6,7 @@ import { compareVersions, ZERO_VERSION } from '../../src/core/records/version.js
 import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
 import { replicasOf, servingAmong, type Look } from './look.js';
 import type { Settings } from '../options/settings.js';
-import type { LevelPair, Staleness } from '../ui/api.js';
+import type { LevelPair, Staleness } from './view-types.js';
 import { Latencies } from './latencies.js';
 
 const LEVELS = ['ONE', 'QUORUM', 'ALL', 'LINEARIZABLE'] as const;

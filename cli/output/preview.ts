@@ -1,7 +1,7 @@
 import { Option } from 'commander';
 import { invalidArgument } from '../../src/core/errors.js';
 import type { Kv } from '../../src/index.js';
-import { arrayWriter } from '../commands/import/export-writer.js';
+import { arrayWriter } from './json-array.js';
 import { bytesToDisplay, bytesToJson } from './byte-text.js';
 import { formatCount, formatItems } from './format.js';
 import { note, writeData, type Format } from './output.js';

@@ -4,6 +4,7 @@
 // This file is compiled for both sides, so it may use types of neither Node.js nor the browser.
 
 import type { Consistency } from '../../src/core/quorums/consistency.js';
+import type { ToleranceRow, Staleness } from '../admin/view-types.js';
 
 /** How often a visible page asks. With the time for the answer, a change shows within a second. */
 export const EVERY_MS = 800;
@@ -53,15 +54,6 @@ export interface Gathered<Row> {
   readonly rows: readonly Row[];
   /** For example, which members did not answer. */
   readonly warnings: readonly string[];
-}
-
-/** A row of the fault-tolerance report, as text. */
-export interface ToleranceRow {
-  readonly level: string;
-  readonly zones: string;
-  readonly now: string;
-  readonly afterNodeLoss: string;
-  readonly afterZoneLoss: string;
 }
 
 export interface ClusterOverview {
@@ -224,30 +216,6 @@ export interface ProbeState {
   readonly progress: number;
   readonly startedAtMs: number;
   readonly failure: Failure | undefined;
-}
-
-/** Also the JSON of `kvctl bench --staleness`. */
-export interface Staleness {
-  readonly pairs: readonly LevelPair[];
-  /** Keys that could not be deleted. They expire within a minute. */
-  readonly keysLeft: number;
-}
-
-export interface LevelPair {
-  readonly write: Consistency;
-  readonly read: Consistency;
-  /** Whether the replicas of the write and of the read must overlap, so that no read is stale. */
-  readonly overlaps: boolean;
-  readonly writeLatency: Latency;
-  readonly readLatency: Latency;
-  readonly after: readonly { readonly ms: number; reads: number; stale: number }[];
-  readonly errors: Readonly<Record<string, number>>;
-}
-
-export interface Latency {
-  readonly count: number;
-  readonly p50Ms: number;
-  readonly p99Ms: number;
 }
 
 export interface RequestRow {

@@ -2,7 +2,7 @@ import * as v from 'valibot';
 import { CONSISTENCY_LEVELS } from '../../src/core/quorums/consistency.js';
 import { parseVersion } from '../../src/core/records/version.js';
 import { refusal, usageError } from '../output/failure.js';
-import type { KnownEvents } from '../commands/diagnose/events.js';
+import type { KnownEvents } from '../admin/node-events.js';
 import type { Fault, CallInput, Name, CallOutput } from './api.js';
 import { clusterState } from './cluster-state.js';
 import type { ClusterWatch } from './cluster-watch.js';

@@ -1,7 +1,7 @@
 import { deltaOf, quantileMs, sum } from '../../src/observe/histogram.js';
 import { findingsOf } from '../admin/findings/findings.js';
 import { lately, running, type Look, type SeenMember } from '../admin/look.js';
-import { rowOf } from '../commands/diagnose/top.js';
+import { rowOf } from '../admin/node-load.js';
 import { verdictOf } from '../admin/verdict.js';
 import { formatItems, formatNames } from '../output/format.js';
 import { upgradeLines } from '../admin/upgrade-view.js';

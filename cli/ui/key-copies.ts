@@ -5,7 +5,7 @@ import { sum } from '../../src/observe/histogram.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { winnerOf } from '../../src/wire/messages/explanation.js';
 import type { ExplainedReplica } from '../../src/wire/messages/reports.js';
-import { isKnown, verdictOnCopies } from '../commands/repair/explain.js';
+import { isKnown, verdictOnCopies } from '../admin/key-copies.js';
 import { replicasOf, type SeenMember } from '../admin/look.js';
 import { withNode } from '../admin/node-reports.js';
 import type { Settings } from '../options/settings.js';

@@ -1,10 +1,10 @@
 // What the nodes remember: `kvctl slow`, `events` and `trace show` as rows for the page.
 
-import { readEvents, type KnownEvents } from '../commands/diagnose/events.js';
+import { readEvents, type KnownEvents } from '../admin/node-events.js';
 import type { Look } from '../admin/look.js';
-import { details, readSlow } from '../commands/diagnose/slow.js';
+import { details, readSlow } from '../admin/slow-requests.js';
 import { labelOf, placeSpans } from '../admin/trace-view.js';
-import { readSpans } from '../commands/diagnose/trace.js';
+import { readSpans } from '../admin/trace-spans.js';
 import { printable } from '../output/byte-text.js';
 import { formatNames } from '../output/format.js';
 import type { Settings } from '../options/settings.js';

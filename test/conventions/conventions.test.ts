@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { ADVICE, untestedAdvice } from './destructive-advice.js';
 import { determinismViolations } from './determinism.js';
-import { layerViolations } from './layers.js';
+import { layerViolations, mutualFolderImports } from './layers.js';
 import { fileNameViolations, linkViolations } from './pages.js';
 import { listFiles, parseSource, readPages, readSources, type SourceFile } from './source-tree.js';
 import { sharedTypeNames } from './type-names.js';
@@ -28,6 +28,15 @@ test('the checks read the source tree', () => {
 describe('the layers', () => {
   test('hold', () => {
     expect([...src, ...cli, ...cluster].flatMap(layerViolations)).toEqual([]);
+  });
+
+  test('of kvctl have no two folders that import each other', () => {
+    expect(mutualFolderImports(cli)).toEqual([]);
+    const pair = [
+      parseSource('cli/commands/a/x.ts', "import { y } from '../b/y.js';"),
+      parseSource('cli/commands/b/y.ts', "import { z } from '../a/z.js';"),
+    ];
+    expect(mutualFolderImports(pair)).not.toEqual([]);
   });
 
   test.each([
@@ -58,10 +67,15 @@ describe('the layers', () => {
     ['src/node/create-node.ts', "import { x } from '../wire/codec.js';"],
     ['src/node/server.ts', "import { x } from '@grpc/grpc-js';"],
     ['src/node/server.ts', "import { x } from '../../cli/serve.js';"],
-    ['cli/a.ts', "import { x } from '@grpc/grpc-js';"],
-    ['cli/a.ts', "import { x } from 'protobufjs';"],
-    ['cli/a.ts', "import { x } from '../cluster/state.js';"],
-    ['cli/a.ts', "import { x } from '../test/virtual-time.js';"],
+    ['cli/commands/a.ts', "import { x } from '@grpc/grpc-js';"],
+    ['cli/commands/a.ts', "import { x } from 'protobufjs';"],
+    ['cli/commands/a.ts', "import { x } from '../../cluster/state.js';"],
+    ['cli/commands/a.ts', "import { x } from '../../test/virtual-time.js';"],
+    ['cli/commands/a.ts', "import { x } from '../program.js';"],
+    ['cli/ui/a.ts', "import { x } from '../commands/keys/get.js';"],
+    ['cli/admin/a.ts', "import type { X } from '../ui/api.js';"],
+    ['cli/output/a.ts', "import { x } from '../admin/node-reports.js';"],
+    ['cli/a.ts', 'export {};'],
     ['cluster/a.ts', "import { x } from '@grpc/reflection';"],
     ['src/elsewhere/a.ts', 'export {};'],
     ['src/core/a.ts', 'import { from;'],
@@ -76,10 +90,8 @@ describe('the layers', () => {
     ['src/coordinator/a.ts', "import { x } from '../replica/replica.js';"],
     ['src/client/a.ts', "import { x } from '../wire/channel-client.js';"],
     ['src/node/server.ts', "import { x } from '../wire/services.js';"],
-    [
-      'cli/commands/serve/serve.ts',
-      "import { x } from '../src/server.js'; import { y } from 'commander';",
-    ],
+    ['cli/commands/a.ts', "import { x } from '../admin/b.js'; import { y } from 'commander';"],
+    ['cli/program.ts', "import { x } from './commands/keys/get.js';"],
     ['cluster/main.ts', "import { x } from '../cli/config.js';"],
   ])('let pass, in %s: %s', (path, text) => {
     expect(complaints(layerViolations, path, text)).toEqual([]);

@@ -108,8 +108,8 @@ export const ADVICE: readonly Advice[] = [
     tests: {
       'cli/commands/backup/backup-run.ts': keys('a file from a later time'),
       'cli/commands/cert/ca-folder.ts': keys('the files that cert renew names'),
-      'cli/commands/cert/cert.ts': keys('the files that cert renew names'),
-      'cli/commands/cluster/cluster.ts': folders('a damaged store is offered'),
+      'cli/commands/cert/renew.ts': keys('the files that cert renew names'),
+      'cli/commands/cluster/status.ts': folders('a damaged store is offered'),
       'cli/commands/repair/verify.ts': folders('the file that verify names'),
       'cluster/lifecycle.ts': WIPE,
       'cluster/state/state.ts': ['system/integration/cluster.slow', 'a damaged state file'],

@@ -16,8 +16,16 @@ const GRPC = /^(@grpc\/|protobufjs|grpc-health-check(\/|$)|@protobufjs\/)/;
 const NO_GRPC = /^(?!@grpc\/|protobufjs|grpc-health-check|@protobufjs\/)/;
 const ANY = /^/;
 
+/** The layers of kvctl, lowest first. Each may import those before it. */
+const CLI_FOLDERS = ['output', 'process', 'input', 'options', 'admin', 'ui', 'commands'].map(
+  (name) => `cli/${name}/`,
+);
+/** The only files at the top of `cli/`: the entry point, and the setup of the program. */
+const CLI_SETUP = ['kvctl', 'command-line', 'run-command', 'program', 'run-bundle', 'tune-v8'];
+
 /**
- * The table of `src/README.md`. A file belongs to the first entry that its path starts with.
+ * The tables of `src/README.md` and `cli/internals.md`. A file belongs to the first entry that its
+ * path starts with.
  */
 const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
   ['src/core/', { imports: ['src/core/'], packages: PURE }],
@@ -63,7 +71,14 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
   // The rest of src/node binds a node to the wire, the disk and the real clock.
   ['src/node/', { imports: ['src/'], packages: NO_GRPC }],
   ['src/release.ts', { imports: [], packages: NO_GRPC }],
-  ['cli/', { imports: ['src/', 'cli/'], packages: NO_GRPC }],
+  ...CLI_FOLDERS.map((folder, index): [string, Layer] => [
+    folder,
+    { imports: ['src/', ...CLI_FOLDERS.slice(0, index + 1)], packages: NO_GRPC },
+  ]),
+  ...CLI_SETUP.map((file): [string, Layer] => [
+    `cli/${file}.ts`,
+    { imports: ['src/', 'cli/'], packages: NO_GRPC },
+  ]),
   ['cluster/', { imports: ['src/', 'cli/', 'cluster/'], packages: NO_GRPC }],
 ];
 
@@ -98,4 +113,19 @@ function problemWith(request: string, from: string, layer: Layer): string | unde
   }
   // A file may describe itself by its own manifest.
   return target === 'package.json' ? undefined : `imports ${target}, which is above or beside it`;
+}
+
+/** Pairs of folders that import each other. A folder and its own subfolders do not count. */
+export function mutualFolderImports(files: readonly SourceFile[]): string[] {
+  const imports = new Set<string>();
+  for (const { path, program } of files) {
+    const from = `${posix.dirname(path)}/`;
+    walk(program, (node) => {
+      const request = requestOf(node);
+      if (!request?.startsWith('.')) return;
+      const to = `${posix.dirname(posix.join(from, request))}/`;
+      if (!from.startsWith(to) && !to.startsWith(from)) imports.add(`${from} ${to}`);
+    });
+  }
+  return [...imports].filter((pair) => imports.has(pair.split(' ').reverse().join(' ')));
 }

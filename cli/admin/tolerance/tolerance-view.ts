@@ -2,7 +2,7 @@ import type { Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { isLocal } from '../../../src/core/quorums/consistency.js';
 import { formatNames } from '../../output/format.js';
 import { figure, renderTable } from '../../output/output.js';
-import type { ToleranceRow } from '../../ui/api.js';
+import type { ToleranceRow } from '../view-types.js';
 
 /** A percentage that is 0 % only for no keys, and 100 % only for all keys. */
 export function formatShare(share: number): string {

@@ -7,7 +7,7 @@ import { createKeyChooser, type KeyChooser } from './key-chooser.js';
 import { runClosedLoop, runOpenLoop, type Extent } from './load.js';
 import { BenchRecords } from './records.js';
 import { createMix, OPERATIONS, type OperationKind, type Workload } from './workloads.js';
-import { Benchmark } from '../../admin/latencies.js';
+import { Benchmark } from './benchmark.js';
 import { perSecondOf } from '../../output/format.js';
 
 export interface BenchOptions {

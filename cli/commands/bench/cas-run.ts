@@ -3,7 +3,7 @@ import { Dice } from './dice.js';
 import { runClosedLoop, type Extent } from './load.js';
 import { BenchRecords } from './records.js';
 import { perSecondOf } from '../../output/format.js';
-import { Benchmark } from '../../admin/latencies.js';
+import { Benchmark } from './benchmark.js';
 import type { BenchOptions } from './bench-run.js';
 
 /** The kinds of operation that are measured, each in turn, in this order. */

@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { createInterface } from 'node:readline';
 import type { EchoClient } from '../../../src/wire/server/echo.js';
 import { refusal } from '../../output/failure.js';
-import { Benchmark } from '../../admin/latencies.js';
+import { Benchmark } from './benchmark.js';
 import { runClosedLoop, type Extent } from './load.js';
 import { perSecondOf } from '../../output/format.js';
 

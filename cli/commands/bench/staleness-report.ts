@@ -4,7 +4,7 @@ import { formatCount, formatItems, formatMs } from '../../output/format.js';
 import { reportNodes } from '../../admin/node-reports.js';
 import { figure, note, printView, renderTable, type Column } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
-import type { Latency, LevelPair } from '../../ui/api.js';
+import type { Latency, LevelPair } from '../../admin/view-types.js';
 import { DELAYS_MS, StalenessProbe } from '../../admin/staleness.js';
 
 const COLUMNS: readonly Column<LevelPair>[] = [

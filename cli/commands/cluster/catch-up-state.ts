@@ -8,7 +8,7 @@ import {
 import type { Member } from '../../../src/core/cluster/placement.js';
 import { idsOf, replicasBy } from '../../../src/core/members/member-list.js';
 import { neededReplicas } from '../../../src/core/quorums/consistency.js';
-import type { RepairRow } from '../repair/repair.js';
+import type { RepairRow } from '../../admin/repair-all.js';
 import type { Look, SeenMember } from '../../admin/look.js';
 import { reaches } from '../../admin/peers.js';
 import { formatItems, formatNames } from '../../output/format.js';

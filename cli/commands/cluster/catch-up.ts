@@ -1,5 +1,5 @@
 import { zonesOf } from '../../../src/core/cluster/fault-tolerance.js';
-import { repairAll } from '../repair/repair.js';
+import { repairAll } from '../../admin/repair-all.js';
 import { unavailable, usageError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import type { Look } from '../../admin/look.js';

@@ -3,11 +3,10 @@ import { Option } from 'commander';
 import { PARTITIONS, type Member } from '../../../src/core/cluster/placement.js';
 import { KvError } from '../../../src/core/errors.js';
 import type { MemberChange } from '../../../src/core/members/member-change.js';
-import { idsOf, MAX_REPLICATION } from '../../../src/core/members/member-list.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
 import type { ChangeBegun, ChangeProgress } from '../../../src/io/messages/member-rpcs.js';
 import { asKvError, CommandFailure, EXIT, usageError } from '../../output/failure.js';
 import { printable } from '../../output/byte-text.js';
-import { formatCount } from '../../output/format.js';
 import { note, printView } from '../../output/output.js';
 import { listArgument, settingsOf, type Settings } from '../../options/settings.js';
 import { ChangeClient, type ChangeWatcher } from '../../admin/follow-change.js';
@@ -18,78 +17,19 @@ import { previewChange, renderPreview, type ChangePreview } from './change-previ
 const QUIET_MS = 2_000;
 const NOTHING = 'There is nothing to change.';
 
-interface Flags {
+export interface Flags {
   readonly absent: string[];
   readonly dead?: true;
   readonly dryRun?: true;
   readonly yes?: true;
 }
 
-export function changeCommands(): KvCommand[] {
-  const dead = ['--dead', 'confirm that the node is down and that no client can reach it'] as const;
-  return [
-    changing('add', 'add nodes that were started with --seeds')
-      .argument(
-        '<nodes...>',
-        'ID or ID=HOST:PORT, optionally followed by /ZONE (default: --zone, or the zone in its identity)',
-      )
-      .action((texts: string[], { absent }: Flags, self: KvCommand) => {
-        const nodes = texts.map((text) => nodeOf(text, settingsOf(self).zone));
-        return run(self, { kind: 'add', nodes, absent });
-      }),
-    changing('remove', 'remove a node, and move its data to the others')
-      .argument('<node>', 'node id')
-      .option(...dead)
-      .action((id: string, flags: Flags, self: KvCommand) =>
-        run(self, { kind: 'remove', id, absent: absentOf(id, flags) }),
-      ),
-    changing('replace', 'replace a node with a new one that takes over its data and zone')
-      .argument('<node>', 'node id')
-      .requiredOption('--with <node>', 'the new node: ID or ID=HOST:PORT')
-      .option(...dead)
-      .action((id: string, flags: Flags & { with: string }, self: KvCommand) =>
-        run(self, { kind: 'replace', id, by: nodeOf(flags.with), absent: absentOf(id, flags) }),
-      ),
-    changing('zone', 'move a node to another zone')
-      .argument('<node>', 'node id')
-      .argument('<zone>', 'name of the new zone')
-      .action((id: string, zone: string, { absent }: Flags, self: KvCommand) =>
-        run(self, { kind: 'zone', id, zone, absent }),
-      ),
-    changing('replication', 'change the replication factor')
-      .argument(
-        '<replicas>',
-        `replicas per key, 1 to ${MAX_REPLICATION}; can be lowered only one step at a time`,
-      )
-      .action((text: string, { absent }: Flags, self: KvCommand) => {
-        if (!/^[1-9]\d*$/.test(text) || Number(text) > MAX_REPLICATION)
-          throw usageError(`replicas: must be a whole number from 1 to ${MAX_REPLICATION}`);
-        return run(self, { kind: 'replication', replication: Number(text), absent });
-      }),
-    new KvCommand(
-      'changes',
-      'show the membership change in progress, and which nodes it is waiting for',
-    ).run(show),
-    new KvCommand(
-      'abort',
-      'cancel a membership change before requests switch to the new replicas',
-    ).action((_: unknown, self: KvCommand) => run(self, { kind: 'abort', absent: [] })),
-    new KvCommand(
-      'rescue',
-      'force the removal of permanently lost members; acknowledged writes may be lost',
-    )
-      .requiredOption('--lost <nodes>', 'the lost members, for example n2,n3', listArgument)
-      .option('--yes', 'perform the rescue; without this flag, only report what may be lost')
-      .details(
-        '\nAll other members must be running. Never restart a lost member with its old data folder.',
-      )
-      .action(({ lost }: { lost: string[] }, self: KvCommand) =>
-        run(self, { kind: 'rescue', lost, absent: [] }),
-      ),
-  ];
-}
+export const DEAD_OPTION = [
+  '--dead',
+  'confirm that the node is down and that no client can reach it',
+] as const;
 
-function changing(name: string, description: string): KvCommand {
+export function changing(name: string, description: string): KvCommand {
   return new KvCommand(name, description)
     .addOption(
       new Option(
@@ -105,7 +45,7 @@ function changing(name: string, description: string): KvCommand {
     );
 }
 
-async function run(command: KvCommand, change: MemberChange): Promise<void> {
+export async function run(command: KvCommand, change: MemberChange): Promise<void> {
   const settings = settingsOf(command);
   const { dryRun, yes } = command.opts<Flags>();
   const client = new ChangeClient(settings);
@@ -190,18 +130,6 @@ class ChangeView implements ChangeWatcher {
   }
 }
 
-async function show(settings: Settings): Promise<void> {
-  const progress = await new ChangeClient(settings).progress(true);
-  const { step, change, copied, total, waits } = progress;
-  const far =
-    step === 'copying'
-      ? `${formatCount(copied)} of about ${formatCount(total)} records copied ahead`
-      : 'requests go by the new list';
-  const idle = [`No change is in progress. ${membersLine(progress)}`];
-  const busy = [`${change}: ${far}`, ...waits.map(waitLine)];
-  await print(settings, progress, step === 'none' ? idle : busy);
-}
-
 function linesOf({ change, endangered, withoutCopy }: ChangeBegun): string[] {
   if (endangered.length === 0) return [change || NOTHING];
   const which =
@@ -219,11 +147,11 @@ function linesOf({ change, endangered, withoutCopy }: ChangeBegun): string[] {
   ];
 }
 
-function waitLine({ node, reason, silent }: ChangeProgress['waits'][number]): string {
+export function waitLine({ node, reason, silent }: ChangeProgress['waits'][number]): string {
   return `waiting for ${node}: ${reason}${silent ? `. Start it. Or, if it is down and no client reaches it, repeat the change with --absent ${node}, which may lose the writes at ONE and at the LOCAL levels that reached only ${node}` : ''}`;
 }
 
-function membersLine({ members, replication }: ChangeProgress): string {
+export function membersLine({ members, replication }: ChangeProgress): string {
   return `Members: ${idsOf(members).join(', ')}; replication factor ${replication}.`;
 }
 
@@ -274,16 +202,16 @@ export function seedsWarning(id: string): string {
   return `warning: with an empty folder, ${id} would begin a new cluster. Add --seeds to its flags.`;
 }
 
-function print({ output }: Settings, view: object, lines: readonly string[]): Promise<void> {
+export function print({ output }: Settings, view: object, lines: readonly string[]): Promise<void> {
   return printView(output, view, `${lines.map(printable).join('\n')}\n`);
 }
 
-function nodeOf(text: string, zone = ''): Member {
+export function nodeOf(text: string, zone = ''): Member {
   const [, id = '', address = '', own = zone] =
     /^([^=/]*)(?:=([^/]*))?(?:\/(.*))?$/.exec(text) ?? [];
   return { id, address, zone: own };
 }
 
-function absentOf(id: string, { absent, dead }: Flags): string[] {
+export function absentOf(id: string, { absent, dead }: Flags): string[] {
   return dead ? [...absent, id] : absent;
 }

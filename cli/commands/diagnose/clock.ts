@@ -3,7 +3,7 @@ import { formatMs } from '../../output/format.js';
 import { isoTime } from '../../output/entry-view.js';
 import { reported, reportNodes, type NodeReport } from '../../admin/node-reports.js';
 import { note, printRows, type Column } from '../../output/output.js';
-import { requireAllAnswered } from '../cluster/cluster.js';
+import { requireAllAnswered } from '../../admin/node-failures.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 const COLUMNS: readonly Column<NodeReport>[] = [

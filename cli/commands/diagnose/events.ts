@@ -1,16 +1,12 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../../src/core/errors.js';
-import { KEPT_LINES } from '../../../src/observe/event-log.js';
 import type { LoggedEvent } from '../../../src/wire/messages/reports.js';
-import { printable } from '../../output/byte-text.js';
-import { isoTime } from '../../output/entry-view.js';
 import { reportNodes } from '../../admin/node-reports.js';
 import { isJson, note, printRows, writeData } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
-import { answersOf, askEach, clusterTime, lookAgain, type Look } from '../../admin/look.js';
+import { askEach, lookAgain, type Look } from '../../admin/look.js';
 import { KvCommand } from '../../options/kv-command.js';
-
-export type NodeEvent = LoggedEvent & { readonly node: string };
+import { type NodeEvent, readEvents, inOrder, eventLine } from '../../admin/node-events.js';
 
 export function eventsCommand(): KvCommand {
   return new KvCommand('events', 'show the last 1,000 log lines of every node, ordered by time')
@@ -24,39 +20,6 @@ export function eventsCommand(): KvCommand {
       await print(events);
       if (follow) for await (const more of laterEvents(settings, look, events)) await print(more);
     });
-}
-
-/** The lines that were read before, by the writer id of the node's run. */
-export type KnownEvents = Map<string | undefined, LoggedEvent[]>;
-
-/** Asks only for lines that are not `known`, and brings that up to date. */
-export async function readEvents(
-  settings: Settings,
-  look: Look,
-  known: KnownEvents = new Map(),
-): Promise<NodeEvent[]> {
-  const writers = new Map(look.nodes.map(({ id, report }) => [id, report?.writer]));
-  const current = new Set(writers.values());
-  for (const writer of known.keys()) if (!current.has(writer)) known.delete(writer);
-  const answers = await answersOf(settings, look, async (client, id) => {
-    const old = known.get(writers.get(id)) ?? [];
-    const after = old.at(-1)?.sequence ?? 0;
-    // Nodes of earlier releases send all their lines.
-    const later = (await client.events(after)).events.filter(({ sequence }) => sequence > after);
-    const events = [...old, ...later].slice(-KEPT_LINES);
-    known.set(writers.get(id), events);
-    return { events };
-  });
-  return inOrder(look, answers);
-}
-
-/** Sorts by time, corrected for clock offsets. Each event keeps the time of its node's log. */
-function inOrder(look: Look, answers: Map<string, { events: LoggedEvent[] }>): NodeEvent[] {
-  const offsets = new Map(look.nodes.map(({ id }) => [id, clusterTime(look, id, 0)]));
-  const timeOf = ({ node, atMs }: NodeEvent) => atMs + (offsets.get(node) ?? 0);
-  return [...answers]
-    .flatMap(([node, { events }]) => events.map((event) => ({ node, ...event })))
-    .sort((a, b) => timeOf(a) - timeOf(b));
 }
 
 async function* laterEvents(
@@ -85,9 +48,4 @@ async function* laterEvents(
     }
     yield inOrder(look, answers);
   }
-}
-
-export function eventLine({ atMs, node, level, event, message, traceId }: NodeEvent): string {
-  const text = traceId === '' ? message : `${message} (trace ${traceId})`;
-  return `${printable([isoTime(atMs), node, level.padEnd(5), event.padEnd(18), text].join('  '))}\n`;
 }

@@ -16,7 +16,7 @@ import {
   type Field,
 } from '../../output/output.js';
 import { hintedText, roundText } from '../../admin/repair-view.js';
-import { notServingFailure } from '../cluster/cluster.js';
+import { notServingFailure } from '../../admin/node-failures.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 const PEER_COLUMNS: readonly Column<PeerStatusReport>[] = [

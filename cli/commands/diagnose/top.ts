@@ -1,18 +1,17 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { quantileMs, sum } from '../../../src/observe/histogram.js';
-import { NO_FAULT } from '../../../src/observe/request-log.js';
-import type { Durations, LoadStatus } from '../../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatMs } from '../../output/format.js';
 import { reportNodes } from '../../admin/node-reports.js';
 import { figure, printRows, renderTable, writeData, type Column } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 import { diagnose, diagnosisText } from './doctor.js';
-import { eventLine, readEvents } from './events.js';
-import { lately, lookAgain, perSecond, type Look, type SeenMember } from '../../admin/look.js';
-import { readSlow, slowText } from './slow.js';
+import { eventLine, readEvents } from '../../admin/node-events.js';
+import { lookAgain, type Look } from '../../admin/look.js';
+import { readSlow } from '../../admin/slow-requests.js';
+import { slowText } from './slow.js';
 import { verdictOf } from '../../admin/verdict.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { asKvError } from '../../output/failure.js';
+import { rowOf } from '../../admin/node-load.js';
 
 const EVERY_MS = 1_000;
 const KEYS = 'n nodes   d doctor   s slow   e events   q quit';
@@ -97,31 +96,6 @@ async function live(settings: Settings, first: Look): Promise<never> {
 
 function nodesText(look: Look): string {
   return `${verdictOf(look)}\n${renderTable(COLUMNS, look.nodes.map(rowOf))}`;
-}
-
-const timesOf = (name: string) => (status: LoadStatus) =>
-  status.durations.filter(({ operation }) => operation === name).map(({ took }) => took);
-
-/** The figures of a node between two looks. */
-export function rowOf(node: SeenMember) {
-  const { id, report } = node;
-  const p99Of = (pick: (of: LoadStatus) => Durations[]) => quantileMs(lately(node, pick), 0.99);
-  const rateOf = (counts: (code: string) => boolean) =>
-    perSecond(node, ({ requests }) =>
-      sum(requests.map(({ code, count }) => (counts(code) ? count : 0))),
-    );
-  return {
-    id,
-    state: report?.state ?? 'unreachable',
-    requestsPerSecond: rateOf(() => true),
-    errorsPerSecond: rateOf((code) => !NO_FAULT.has(code)),
-    getP99Ms: p99Of(timesOf('get')),
-    putP99Ms: p99Of(timesOf('put')),
-    syncP99Ms: p99Of(({ disk }) => [disk.sync]),
-    busyShare: perSecond(node, ({ resources }) => resources.loopBusyMs / 1_000),
-    hints: report && sum(report.hints.owed.map(({ keys }) => keys)),
-    memoryBytes: report?.memoryBytes,
-  };
 }
 
 function load(

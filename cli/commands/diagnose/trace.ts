@@ -8,9 +8,9 @@ import { asKvError, notFound, usageError } from '../../output/failure.js';
 import { reportNodes } from '../../admin/node-reports.js';
 import { isJson, note, printRows, writeData } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
-import { answersOf, type Look } from '../../admin/look.js';
 import { traceText } from '../../admin/trace-view.js';
 import { KvCommand } from '../../options/kv-command.js';
+import { readSpans } from '../../admin/trace-spans.js';
 
 export function traceCommand(): KvCommand {
   const trace = new KvCommand(
@@ -59,9 +59,4 @@ async function tracingWith(draw: (spans: readonly Span[]) => string): Promise<Se
     note(isJson(settings.output) ? json : `${draw(spans)}trace ${traceId}`);
   };
   return { api, show: showSpans };
-}
-
-export async function readSpans(settings: Settings, look: Look, traceId: string): Promise<Span[]> {
-  const answers = await answersOf(settings, look, (client) => client.trace(traceId));
-  return [...answers.values()].flatMap(({ spans }) => spans);
 }

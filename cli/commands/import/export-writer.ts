@@ -7,6 +7,7 @@ import { isoTime } from '../../output/entry-view.js';
 import { refusal, type CommandFailure } from '../../output/failure.js';
 import { compactJson, memberTexts, parseJson } from '../../input/json-text.js';
 import type { RecordFormat } from '../../input/record-reader.js';
+import { arrayWriter } from '../../output/json-array.js';
 
 export interface ExportWriter {
   /** Throws if the format cannot represent the entry: an export is complete, or it fails. */
@@ -44,18 +45,6 @@ function valueText(entry: Entry<Uint8Array>): string {
     throw notExportable(entry, 'is not JSON', 'Export without --values.');
   }
   return compactJson(text);
-}
-
-export function arrayWriter<E>(text: (entry: E) => string) {
-  let isFirst = true;
-  return {
-    entry(entry: E) {
-      const before = isFirst ? '[\n' : ',\n';
-      isFirst = false;
-      return before + text(entry);
-    },
-    end: () => (isFirst ? '[]\n' : '\n]\n'),
-  };
 }
 
 function entryTable({ separator }: ExportPlan): ExportWriter {

@@ -6,7 +6,7 @@ import { renderTable, writeData, type Column } from '../../output/output.js';
 import { keyArgument, keyHexOption } from '../../options/settings.js';
 import type { Entry } from '../../../src/index.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { arrayWriter } from '../import/export-writer.js';
+import { arrayWriter } from '../../output/json-array.js';
 
 export interface ScanFlags {
   readonly prefix?: string;

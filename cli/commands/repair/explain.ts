@@ -1,19 +1,13 @@
-import { KvError } from '../../../src/core/errors.js';
 import { formatVersion, type Version } from '../../../src/core/records/version.js';
-import type {
-  LocalKeyReport,
-  ExplainedReplica,
-  ExplainReport,
-} from '../../../src/wire/messages/reports.js';
+import type { ExplainedReplica } from '../../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { isoTime, writtenAt } from '../../output/entry-view.js';
-import { asKvError, differs, unavailable, type CommandFailure } from '../../output/failure.js';
-import { askForMost, withMembers } from '../../admin/node-reports.js';
 import { figure, printView, renderTable, type Column } from '../../output/output.js';
 import { roundText } from '../../admin/repair-view.js';
 import { copyView } from '../../output/replica-copies.js';
-import { keyArgument, keyHexOption, type Settings } from '../../options/settings.js';
+import { keyArgument, keyHexOption } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
+import { type KeyState, gatherCopies, verdictOnCopies } from '../../admin/key-copies.js';
 
 export function explainCommand(): KvCommand {
   return new KvCommand('explain', "show each replica's copy of a key, and explain which one wins")
@@ -63,45 +57,6 @@ Example:
     });
 }
 
-/** What a replica knows about the key besides its copy. */
-interface KeyState {
-  readonly node: string;
-  readonly local?: LocalKeyReport;
-  /** Why the replica did not answer. */
-  readonly reason?: string;
-}
-
-/**
- * Asks one node for all copies, and then each replica for its own state. A frozen node holds up
- * both steps, so the first gets half of the timeout, and the second what is left.
- */
-export async function gatherCopies(key: Uint8Array, settings: Settings) {
-  let endMs = Infinity;
-  const [report, cluster] = await askForMost(
-    settings,
-    async (node) => {
-      endMs = Math.min(endMs, performance.now() + settings.timeoutMs);
-      return Promise.all([node.explain(key, settings.timeoutMs / 2), node.describe()]);
-    },
-    ([answer]) => silentReplicas(answer),
-  );
-  const leftMs = Math.max(Math.floor(endMs - performance.now()), 1);
-  const timeoutMs = silentReplicas(report) > 0 ? leftMs : settings.timeoutMs;
-  const ids = report.replicas.map(({ node }) => node);
-  const states = await withMembers(
-    { ...settings, timeoutMs },
-    cluster,
-    ids.filter((id) => cluster.members.some((member) => member.id === id)),
-    async ({ id: node, reason }, client): Promise<KeyState> => {
-      if (reason !== undefined) return { node, reason };
-      const local = await client.explainLocal(key).catch(asKvError);
-      if (local instanceof KvError) return { node, reason: local.message };
-      return { node, local };
-    },
-  );
-  return { report, cluster, states };
-}
-
 const STATE_COLUMNS: readonly Column<KeyState>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   {
@@ -131,41 +86,6 @@ function stateView({ node, local, reason }: KeyState) {
     fenceCommitted: committed && formatVersion(committed),
     lastCompared: rounds,
   };
-}
-
-/** Undefined when all replicas answered and hold the same. */
-export function verdictOnCopies(report: ExplainReport): CommandFailure | undefined {
-  const answered = report.replicas.filter(isKnown);
-  const copies = new Set(answered.map(copyOf));
-  if (copies.size > 1) {
-    return differs(
-      `${copies.size} different copies on ${answered.length} replicas`,
-      'To repair the key now, read it at ALL: kvctl get KEY --consistency ALL.',
-    );
-  }
-  const silent = silentReplicas(report);
-  if (silent === 0) return undefined;
-  return unavailable(
-    `${silent} of ${report.replicas.length} replicas did not answer`,
-    '`kvctl cluster status` shows which nodes are down.',
-  );
-}
-
-/** Whether the replica has said what it stores. */
-export function isKnown({ result }: ExplainedReplica): boolean {
-  return result === 'found' || result === 'absent';
-}
-
-function silentReplicas({ replicas }: ExplainReport): number {
-  return replicas.filter((replica) => !isKnown(replica)).length;
-}
-
-/** Identifies a copy: the texts of two replicas are equal exactly if their copies are. */
-function copyOf({ result, version, digest, hidden }: ExplainedReplica): string {
-  if (hidden) return 'absent';
-  return result === 'found' && version !== undefined
-    ? `${formatVersion(version)} ${digest}`
-    : result;
 }
 
 function columns(winners: readonly string[]): readonly Column<ExplainedReplica>[] {

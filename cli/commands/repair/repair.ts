@@ -1,31 +1,14 @@
 import { KvError } from '../../../src/core/errors.js';
 import type { PeerRepairReport } from '../../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatDuration } from '../../output/format.js';
-import { asKvError, unavailable, usageError, type CommandFailure } from '../../output/failure.js';
-import {
-  adviceOnSilent,
-  reportNodes,
-  withNode,
-  type NodeReport,
-} from '../../admin/node-reports.js';
+import { unavailable, usageError, type CommandFailure } from '../../output/failure.js';
+import { adviceOnSilent, reportNodes, type NodeReport } from '../../admin/node-reports.js';
 import { withoutName } from '../../admin/repair-view.js';
 import { figure, note, printRows, type Column } from '../../output/output.js';
-import { Progress } from '../../output/progress.js';
-import type { Settings } from '../../options/settings.js';
 import { acceptLoss } from './accept-loss.js';
 import { KvCommand } from '../../options/kv-command.js';
-import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
-
-/** The comparison of one node with one peer, or `unreachable` if the node did not answer. */
-export type RepairRow =
-  | (PeerRepairReport & { readonly node: string; readonly unreachable: false })
-  | {
-      readonly node: string;
-      readonly unreachable: true;
-      readonly reason: string;
-      readonly error?: KvError;
-    };
+import { type RepairRow, repairAll } from '../../admin/repair-all.js';
 
 const COLUMNS: readonly Column<RepairRow>[] = [
   { title: 'NODE', cell: ({ node }) => node },
@@ -95,31 +78,6 @@ Examples:
       const failure = failureOf(rows, nodes);
       if (failure !== undefined) throw failure;
     });
-}
-
-/** One after the other, because a node refuses a comparison while another one is in progress. */
-export async function repairAll(
-  nodes: readonly NodeReport[],
-  settings: Settings,
-): Promise<RepairRow[]> {
-  using progress = new Progress({ verb: 'copied', items: 'records' });
-  const rows: RepairRow[] = [];
-  let copiedBefore = 0;
-  for (const { id: node, endpoint, reason } of nodes) {
-    const fail = (error: KvError) =>
-      void rows.push({ node, unreachable: true, reason: error.message, error });
-    const repair = (client: UnaryClient) =>
-      client.repair({
-        onProgress: ({ copied }) => progress.update(copiedBefore + copied),
-        onPeer(result) {
-          copiedBefore += result.pulled + result.pushed;
-          rows.push({ node, unreachable: false, ...result });
-        },
-      });
-    if (reason !== undefined) rows.push({ node, unreachable: true, reason });
-    else await withNode(endpoint, settings, repair).catch((error) => fail(asKvError(error)));
-  }
-  return rows;
 }
 
 export function summaryOf(rows: readonly RepairRow[]): string {

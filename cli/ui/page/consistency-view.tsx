@@ -1,6 +1,6 @@
 import { useState } from 'preact/hooks';
 import { formatItems } from '../../output/format.js';
-import type { Latency, LevelPair } from '../api.js';
+import type { Latency, LevelPair } from '../../admin/view-types.js';
 import type { ViewProps } from './address.js';
 import { useAct, useLive } from './calls.js';
 import { count, ms, NONE, time } from './format.js';

@@ -1,9 +1,10 @@
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { StalenessProbe } from '../../../cli/admin/staleness.js';
-import { readEvents, type KnownEvents } from '../../../cli/commands/diagnose/events.js';
+import { readEvents, type KnownEvents } from '../../../cli/admin/node-events.js';
 import { reportNodes, withNode } from '../../../cli/admin/node-reports.js';
-import type { KeyPage, SeenValue, Staleness } from '../../../cli/ui/api.js';
+import type { KeyPage, SeenValue } from '../../../cli/ui/api.js';
+import type { Staleness } from '../../../cli/admin/view-types.js';
 import { ClusterWatch } from '../../../cli/ui/cluster-watch.js';
 import { listKeys } from '../../../cli/ui/key-list.js';
 import { putKey } from '../../../cli/ui/key-requests.js';

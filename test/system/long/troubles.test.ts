@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, onTestFinished, test } from 'vitest';
 import { diagnose } from '../../../cli/commands/diagnose/doctor.js';
 import { lookAgain, running } from '../../../cli/admin/look.js';
-import { readSlow } from '../../../cli/commands/diagnose/slow.js';
+import { readSlow } from '../../../cli/admin/slow-requests.js';
 import { reportNodes } from '../../../cli/admin/node-reports.js';
 import { metricsText } from '../../../cli/commands/serve/metrics.js';
 import type { Settings } from '../../../cli/options/settings.js';

@@ -1,5 +1,5 @@
 import { expect, test, vi } from 'vitest';
-import { gatherCopies } from '../../../cli/commands/repair/explain.js';
+import { gatherCopies } from '../../../cli/admin/key-copies.js';
 import type { Settings } from '../../../cli/options/settings.js';
 import { KvError } from '../../../src/core/errors.js';
 

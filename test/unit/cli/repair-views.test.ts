@@ -1,6 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { memberColumns, memberRows } from '../../../cli/commands/cluster/members.js';
-import { failureOf, summaryOf, type RepairRow } from '../../../cli/commands/repair/repair.js';
+import { failureOf, summaryOf } from '../../../cli/commands/repair/repair.js';
+import type { RepairRow } from '../../../cli/admin/repair-all.js';
 import {
   summaryLines,
   verdictOn,

@@ -1,7 +1,8 @@
 import { describe, expect, test } from 'vitest';
-import { notServingFailure, sharesOf } from '../../../cli/commands/cluster/cluster.js';
+import { notServingFailure } from '../../../cli/admin/node-failures.js';
+import { sharesOf } from '../../../cli/commands/cluster/placement.js';
 import { warnOfFewReplicas } from '../../../src/node/settings.js';
-import { verdictOnCopies } from '../../../cli/commands/repair/explain.js';
+import { verdictOnCopies } from '../../../cli/admin/key-copies.js';
 import { RateMeter } from '../../../cli/output/progress.js';
 import { parseEndpoints } from '../../../cli/options/settings.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';

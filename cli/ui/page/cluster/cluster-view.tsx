@@ -1,5 +1,6 @@
 import { formatBytes, formatItems } from '../../../output/format.js';
-import type { ClusterOverview, NodeRow, ToleranceRow } from '../../api.js';
+import type { ClusterOverview, NodeRow } from '../../api.js';
+import type { ToleranceRow } from '../../../admin/view-types.js';
 import type { ViewProps } from '../address.js';
 import { count, ms, NONE, offset } from '../format.js';
 import { Card, Mark, Notice, Status, Table, type TableColumn } from '../parts.js';

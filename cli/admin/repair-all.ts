@@ -1,0 +1,42 @@
+import { KvError } from '../../src/core/errors.js';
+import type { PeerRepairReport } from '../../src/wire/messages/reports.js';
+import { asKvError } from '../output/failure.js';
+import { withNode, type NodeReport } from './node-reports.js';
+import { Progress } from '../output/progress.js';
+import type { Settings } from '../options/settings.js';
+import type { UnaryClient } from '../../src/wire/client/unary-client.js';
+
+/** The comparison of one node with one peer, or `unreachable` if the node did not answer. */
+export type RepairRow =
+  | (PeerRepairReport & { readonly node: string; readonly unreachable: false })
+  | {
+      readonly node: string;
+      readonly unreachable: true;
+      readonly reason: string;
+      readonly error?: KvError;
+    };
+
+/** One after the other, because a node refuses a comparison while another one is in progress. */
+export async function repairAll(
+  nodes: readonly NodeReport[],
+  settings: Settings,
+): Promise<RepairRow[]> {
+  using progress = new Progress({ verb: 'copied', items: 'records' });
+  const rows: RepairRow[] = [];
+  let copiedBefore = 0;
+  for (const { id: node, endpoint, reason } of nodes) {
+    const fail = (error: KvError) =>
+      void rows.push({ node, unreachable: true, reason: error.message, error });
+    const repair = (client: UnaryClient) =>
+      client.repair({
+        onProgress: ({ copied }) => progress.update(copiedBefore + copied),
+        onPeer(result) {
+          copiedBefore += result.pulled + result.pushed;
+          rows.push({ node, unreachable: false, ...result });
+        },
+      });
+    if (reason !== undefined) rows.push({ node, unreachable: true, reason });
+    else await withNode(endpoint, settings, repair).catch((error) => fail(asKvError(error)));
+  }
+  return rows;
+}

@@ -1,0 +1,37 @@
+// Reports that both kvctl and the console's page display. This file is also compiled for the
+// browser, so it must not use the types of Node.js.
+
+import type { Consistency } from '../../src/core/quorums/consistency.js';
+
+/** A row of the fault-tolerance report, as text. */
+export interface ToleranceRow {
+  readonly level: string;
+  readonly zones: string;
+  readonly now: string;
+  readonly afterNodeLoss: string;
+  readonly afterZoneLoss: string;
+}
+
+/** Also the JSON of `kvctl bench --staleness`. */
+export interface Staleness {
+  readonly pairs: readonly LevelPair[];
+  /** Keys that could not be deleted. They expire within a minute. */
+  readonly keysLeft: number;
+}
+
+export interface LevelPair {
+  readonly write: Consistency;
+  readonly read: Consistency;
+  /** Whether the replicas of the write and of the read must overlap, so that no read is stale. */
+  readonly overlaps: boolean;
+  readonly writeLatency: Latency;
+  readonly readLatency: Latency;
+  readonly after: readonly { readonly ms: number; reads: number; stale: number }[];
+  readonly errors: Readonly<Record<string, number>>;
+}
+
+export interface Latency {
+  readonly count: number;
+  readonly p50Ms: number;
+  readonly p99Ms: number;
+}

@@ -1,0 +1,45 @@
+import { Option } from 'commander';
+import type { Member } from '../../../src/core/cluster/placement.js';
+import { usageError } from '../../output/failure.js';
+import { parseSetting } from '../../../src/node/settings.js';
+import { kubernetesMembers } from './kubernetes.js';
+import { KvCommand } from '../../options/kv-command.js';
+import { loadCaFolder, type IssueOptions, validForOption, printIssued } from './issue-options.js';
+
+type InitOptions = Partial<IssueOptions> & { members?: string; kubernetes?: string };
+
+export function initCommand(): KvCommand {
+  return new KvCommand(
+    'init',
+    'create a folder with a CA, an identity for each node, and an admin identity',
+  )
+    .argument(
+      '<cluster>',
+      'cluster name; use quorate for a cluster that was started without --cluster',
+    )
+    .option('--members <list>', 'all nodes: ID=HOST:PORT/ZONE,... (/ZONE is optional)')
+    .addOption(
+      new Option(
+        '--kubernetes <namespace>',
+        "instead of --members: create identities for the Helm chart's three pods and its backup job",
+      ).conflicts('members'),
+    )
+    .option('--in <folder>', 'the folder to make (default: the name of the cluster)')
+    .addOption(validForOption('398d'))
+    .action(async (name: string, options: InitOptions, command: KvCommand) => {
+      const cluster = parseSetting('cluster', name, 'cluster');
+      const { in: folder = cluster, kubernetes, validFor } = options;
+      const members = initialMembers(options);
+      const CaFolder = await loadCaFolder();
+      const issued = await CaFolder.init(folder, cluster, members, validFor);
+      if (kubernetes !== undefined)
+        issued.push(await CaFolder.open(folder).add('backup', 'reader', validFor));
+      await printIssued(command, issued);
+    });
+}
+
+function initialMembers({ members, kubernetes }: InitOptions): Member[] {
+  if (kubernetes !== undefined) return kubernetesMembers(kubernetes);
+  if (members !== undefined) return parseSetting('members', members, '--members');
+  throw usageError('specify the nodes with --members <list> or --kubernetes <namespace>');
+}

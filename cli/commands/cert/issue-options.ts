@@ -1,0 +1,41 @@
+import { Option } from 'commander';
+import { NODE_ROLE, toSecond } from '../../../src/wire/tls/certificate.js';
+import { printFields, printRows } from '../../output/output.js';
+import { durationBetween, outputOf } from '../../options/settings.js';
+import type { Issued } from './ca-folder.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+/** Loaded late: no other command, and no node, needs the library that issues certificates. */
+export const loadCaFolder = async () => (await import('./ca-folder.js')).CaFolder;
+
+export const FOLDER_OPTION = ['--in <folder>', 'CA folder created by `kvctl cert init`'] as const;
+
+export interface IssueOptions {
+  readonly in: string;
+  readonly validFor?: number;
+}
+
+export function validForOption(byDefault: string): Option {
+  const about = `certificate validity period, 10s to 3650d (default: ${byDefault})`;
+  const rule = 'a duration of 10s to 3650d with its unit: 12h, 90d';
+  const parse = durationBetween(10_000, 3_650 * 86_400_000, rule);
+  return new Option('--valid-for <duration>', about).argParser(parse);
+}
+
+export function printIssued(command: KvCommand, issued: readonly Issued[]): Promise<void> {
+  const format = outputOf(command);
+  const fields = issued.map((each) => [each.file, adviceOn(each)] as const);
+  if (format === 'table') return printFields(format, fields, issued);
+  return printRows(format, [{ title: 'FILE', cell: ({ file }) => file }], issued);
+}
+
+function adviceOn({ name, role, host, endsAtMs }: Issued): string {
+  if (name === 'ca')
+    return 'signs identities. Keep it where you keep root passwords, and off the nodes';
+  if (host?.startsWith(`${name}.quorate.`) && host.endsWith('.svc'))
+    return 'upload it with `kvctl cert secrets --nodes`';
+  if (role === NODE_ROLE) return `copy it to ${host ?? name}`;
+  return name === 'admin'
+    ? 'yours'
+    : `give it to ${name}: role ${role}, until ${toSecond(endsAtMs)}`;
+}

@@ -1,0 +1,117 @@
+import { Option } from 'commander';
+import type { Member } from '../../../src/core/cluster/placement.js';
+import { usageError } from '../../output/failure.js';
+import { note } from '../../output/output.js';
+import { parseSetting } from '../../../src/node/settings.js';
+import { settingsOf } from '../../options/settings.js';
+import type { Renewal } from './ca-folder.js';
+import { askRevoked } from './revoked-names.js';
+import { KvCommand } from '../../options/kv-command.js';
+import {
+  loadCaFolder,
+  FOLDER_OPTION,
+  type IssueOptions,
+  validForOption,
+  printIssued,
+} from './issue-options.js';
+
+const AGAIN =
+  'Copy all files to their machines, wait 5 s, see that `kvctl cert check` passes, and then run this command again.';
+const AFTER_RUN = [
+  `Run 1 of 3: the files trust both CAs, and the old one has signed them. ${AGAIN}`,
+  `Run 2 of 3: the files trust both CAs, and the new one has signed them. ${AGAIN}`,
+  'Run 3 of 3: the files trust only the new CA. Copy all files to their machines. A minute later, nothing that the old CA has signed is connected.',
+];
+type RenewOptions = IssueOptions & {
+  all?: true;
+  newCa?: true;
+  offline?: true;
+  members?: string;
+  address?: string;
+};
+
+export function renewCommand(): KvCommand {
+  return new KvCommand('renew', 'issue new keys and certificates; no restart is required')
+    .argument(
+      '[names...]',
+      'identities to renew (default: those in the last third of their validity period)',
+    )
+    .requiredOption(...FOLDER_OPTION)
+    .option('--all', 'renew all identities in the folder')
+    .option(
+      '--new-ca',
+      'rotate the CA: run this three times, and distribute all files after each run',
+    )
+    .addOption(
+      new Option(
+        '--members <list>',
+        'write this member list to all files: ID=HOST:PORT/ZONE,...',
+      ).conflicts(['newCa', 'address']),
+    )
+    .option(
+      '--address <address>',
+      'new address, when renewing a single node: HOST:PORT/ZONE (/ZONE is optional)',
+    )
+    .option('--offline', 'do not check the cluster for revoked names')
+    .addOption(validForOption('unchanged'))
+    .details(
+      '\nRevoked names and nodes that are not members are skipped unless you name them explicitly.',
+    )
+    .action(async (names: string[], options: RenewOptions, command: KvCommand) => {
+      if (names.length > 0 && (options.all ?? options.newCa)) {
+        throw usageError('names: --all and --new-ca renew all identities, and take no names');
+      }
+      const folder = (await loadCaFolder()).open(options.in);
+      const members = membersAfter(folder.members, names, options);
+      const hasEndpoints = command.getOptionValueSourceWithGlobals('endpoints') !== 'default';
+      let isAnySkipped = false;
+      const renewal: Renewal = {
+        lifeMs: options.validFor,
+        members,
+        revoked: options.offline
+          ? undefined
+          : (askers) => askRevoked(settingsOf(command), askers, hasEndpoints),
+        onSkip(name, why) {
+          isAnySkipped = true;
+          note(
+            `skipped ${name}: ${why}. Delete its file, or let it in again: kvctl cert renew ${name} --in ${options.in}`,
+          );
+        },
+      };
+      if (options.newCa) {
+        const { run, issued } = await folder.replaceCa(renewal);
+        await printIssued(command, issued);
+        note(AFTER_RUN[run - 1] as string);
+        return;
+      }
+      const unnamed = options.all || members ? 'all' : 'due';
+      const issued = await folder.renew(names.length > 0 ? names : unnamed, renewal);
+      await printIssued(command, issued);
+      if (members !== undefined && names.length > 0)
+        note(
+          `The other files have the old member list until: kvctl cert renew --all --in ${options.in}`,
+        );
+      if (issued.length === 0 && !isAnySkipped)
+        note('No identity is in the last third of its life. To renew sooner, give names or --all.');
+    });
+}
+
+/** The member list that the options ask for. A member keeps its zone unless one is given. */
+function membersAfter(
+  members: readonly Member[],
+  names: readonly string[],
+  { members: list, address }: RenewOptions,
+): Member[] | undefined {
+  const parse = (texts: string[], origin: string): Member[] =>
+    parseSetting('members', texts, origin).map((member, at) => {
+      if (texts[at]?.includes('/')) return member;
+      return { ...member, zone: members.find(({ id }) => id === member.id)?.zone ?? member.zone };
+    });
+  if (list !== undefined) return parse(list.split(','), '--members');
+  if (address === undefined) return undefined;
+  const ids = members.map(({ id }) => id);
+  if (names.length !== 1 || !ids.includes(names[0] as string))
+    throw usageError(`--address: name exactly one of the members ${ids.join(', ')}`);
+  const [moved] = parse([`${names[0]}=${address}`], '--address');
+  return members.map((member) => (member.id === moved?.id ? moved : member));
+}

@@ -1,0 +1,55 @@
+import { hash32 } from '../../../src/core/records/hash.js';
+import {
+  createPlacement,
+  partitionOf,
+  PARTITIONS,
+  type Placement,
+} from '../../../src/core/cluster/placement.js';
+import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
+import { describeCluster } from '../../admin/node-reports.js';
+import { figure, printFields, printRows, type Column } from '../../output/output.js';
+import { keyArgument, keyHexOption } from '../../options/settings.js';
+import { KvCommand } from '../../options/kv-command.js';
+
+export function placementCommand(): KvCommand {
+  return new KvCommand(
+    'placement',
+    'show how many partitions each node stores, or which nodes store a key',
+  )
+    .option('--key <key>', 'show the replicas of this key, in order of preference')
+    .addOption(keyHexOption())
+    .run(async (settings, options: { readonly key?: string; readonly keyHex?: true }) => {
+      const format = settings.output;
+      const { members, replicationFactor, placementVersion } = await describeCluster(settings);
+      const placement = createPlacement(members, replicationFactor, placementVersion);
+      if (options.key === undefined) return printRows(format, SHARE_COLUMNS, sharesOf(placement));
+      const key = keyArgument(options.key, options.keyHex);
+      const partition = partitionOf(hash32(key));
+      const nodes = (placement.preference[partition] ?? []).map(
+        (at) => placement.members[at]?.id ?? '',
+      );
+      const fields = Object.entries({
+        key: bytesToDisplay(key),
+        partition: `${partition} of ${PARTITIONS}`,
+        preference: nodes.join(', '),
+      });
+      await printFields(format, fields, { key: bytesToJson(key), partition, preference: nodes });
+    });
+}
+
+const SHARE_COLUMNS: readonly Column<ReturnType<typeof sharesOf>[number]>[] = [
+  { title: 'NODE', cell: ({ node }) => node },
+  { title: 'ZONE', cell: ({ zone }) => zone },
+  figure('PARTITIONS', ({ partitions }) => String(partitions)),
+  figure('FIRST OF', ({ first }) => String(first)),
+];
+
+/** For each member: how many partitions it stores, and in how many it is the first replica. */
+export function sharesOf({ members, preference }: Placement) {
+  return members.map(({ id, zone }, at) => ({
+    node: id,
+    zone,
+    partitions: preference.filter((list) => list.includes(at)).length,
+    first: preference.filter(([best]) => best === at).length,
+  }));
+}

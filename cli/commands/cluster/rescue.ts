@@ -1,0 +1,18 @@
+import { listArgument } from '../../options/settings.js';
+import { KvCommand } from '../../options/kv-command.js';
+import { run } from './run-change.js';
+
+export function rescueCommand(): KvCommand {
+  return new KvCommand(
+    'rescue',
+    'force the removal of permanently lost members; acknowledged writes may be lost',
+  )
+    .requiredOption('--lost <nodes>', 'the lost members, for example n2,n3', listArgument)
+    .option('--yes', 'perform the rescue; without this flag, only report what may be lost')
+    .details(
+      '\nAll other members must be running. Never restart a lost member with its old data folder.',
+    )
+    .action(({ lost }: { lost: string[] }, self: KvCommand) =>
+      run(self, { kind: 'rescue', lost, absent: [] }),
+    );
+}

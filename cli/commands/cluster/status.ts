@@ -1,0 +1,162 @@
+import { printable } from '../../output/byte-text.js';
+import { formatBytes, formatCount, formatDuration, formatMs } from '../../output/format.js';
+import { isoTime } from '../../output/entry-view.js';
+import { unavailable, type CommandFailure } from '../../output/failure.js';
+import { connectedText, reported, reportNodes, type NodeReport } from '../../admin/node-reports.js';
+import {
+  figure,
+  note,
+  printRows,
+  renderTable,
+  writeData,
+  type Column,
+} from '../../output/output.js';
+import { REPAIR_COLUMNS, repairNotes } from '../../admin/repair-view.js';
+import { upgradeLines } from '../../admin/upgrade-view.js';
+import { identityNotes } from '../../admin/identity-notes.js';
+import { majority } from '../../../src/core/quorums/consistency.js';
+import { seedsWarning } from './run-change.js';
+import { copyFindings, isCopy, orRescue, reportedAt } from '../../admin/next-step.js';
+import type { Look } from '../../admin/look.js';
+import { cutOffNote, reachesMajority } from '../../admin/peers.js';
+import { KvCommand } from '../../options/kv-command.js';
+import { findLayoutMistakes } from '../../admin/findings/layout-risks.js';
+import { formatTolerance, renderTolerance } from '../../admin/tolerance/tolerance-view.js';
+import { reportLiveTolerance } from '../../admin/tolerance/unavailable-nodes.js';
+import { START_SILENT, requireAllAnswered, notServingFailure } from '../../admin/node-failures.js';
+
+const STATUS_COLUMNS: readonly Column<NodeReport>[] = [
+  { title: 'NODE', cell: ({ id }) => id },
+  { title: 'ADDRESS', cell: reportedAt },
+  { title: 'ZONE', cell: ({ zone }) => zone },
+  { title: 'STATE', cell: stateOf },
+  reported('UP', ({ uptimeMs }) => formatDuration(uptimeMs)),
+  figure('RTT', ({ roundTripMs }) => (roundTripMs === undefined ? '-' : formatMs(roundTripMs))),
+  reported('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
+  reported('KEYS', ({ contents }) => contents?.keys, formatCount),
+  reported('WRITES', ({ writes }) => writes, formatCount),
+  reported('READS', ({ reads }) => reads, formatCount),
+  reported('REPAIRS', ({ repairs }) => repairs, formatCount),
+  reported('SHED', ({ shed }) => shed, formatCount),
+  reported('IN FLIGHT', ({ inFlight }) => inFlight, formatCount),
+  reported('STORE', ({ storeBytes }) => storeBytes, formatBytes),
+  reported('LIVE', ({ contents }) => contents?.liveBytes, formatBytes),
+  reported('DEAD', ({ contents }) => contents?.deadBytes, formatBytes),
+  reported('MEMORY', ({ memoryBytes }) => memoryBytes, formatBytes),
+  reported('PEERS', ({ peers }) => peers, connectedText),
+  reported('RELEASE', ({ release }) => release),
+];
+
+/**
+ * Scripts find the cells of -o raw by position, so these columns never change. People see KEYS in
+ * place of COMMIT, which jumps at each start of a node and tells them nothing.
+ */
+const COMMIT = reported('COMMIT', ({ commitCounter }) => commitCounter, formatCount);
+const RAW_STATUS_COLUMNS = STATUS_COLUMNS.filter(
+  ({ title }) => !['LIVE', 'DEAD', 'RELEASE'].includes(title),
+).map((column) => (column.title === 'KEYS' ? COMMIT : column));
+
+export function statusCommand(): KvCommand {
+  return new KvCommand(
+    'status',
+    'show the status of every node; exit with 5 unless all are serving and a majority is connected',
+  )
+    .details(
+      `
+RTT        round-trip time to the node, through another node if it is not directly reachable
+OFFSET     the node's clock minus the median of its peers' clocks
+KEYS       stored keys, excluding deleted ones; expired keys count until they are removed
+WRITES, READS
+           requests that the node has coordinated since it started
+REPAIRS    stale copies fixed by read repair since the node started
+SHED       requests rejected because of overload since the node started
+STORE      size on disk. LIVE is the space used by existing keys. DEAD is the rest, most of which is
+           reclaimed minutes after tombstone garbage collection. Both are estimates, and appear a
+           few minutes after startup.
+PEERS      number of connected peers
+
+The second table shows hinted handoff and anti-entropy:
+
+HINTS OWED     keys waiting to be delivered to a node that missed a write
+DIFFERING      partitions that differed in the latest comparison with a peer
+REPAIRED       bytes copied by anti-entropy since the node started
+LAST COMPARED  result and age of the latest comparison with each peer
+
+In a healthy cluster, no hints are owed, no partitions differ, and all comparisons are recent and
+equal. Nodes that share no keys, such as two nodes in one zone, are never compared.
+
+The third table shows the percentage of keys available at each consistency level: now, and in the
+worst case after one more node or zone fails. For a LOCAL level, the failed zone is a remote one.
+
+The last lines list the features that all nodes support, and the next step of a pending upgrade.`,
+    )
+    .run(async (settings) => {
+      const { cluster, nodes } = await reportNodes(settings);
+      const format = settings.output ?? 'table';
+      const columns = format === 'raw' ? RAW_STATUS_COLUMNS : STATUS_COLUMNS;
+      await printRows(format, columns, nodes, nodeView);
+      if (format === 'table') {
+        await writeData(`\n${renderTable(REPAIR_COLUMNS, nodes)}`);
+        const tolerance = formatTolerance(reportLiveTolerance({ cluster, nodes }));
+        await writeData(`\n${renderTolerance(tolerance, 'NOW')}`);
+        await writeData(`\n${upgradeLines(nodes).map(printable).join('\n')}\n`);
+      }
+      const change = nodes.map(({ report }) => report?.memberChange?.change).find(Boolean);
+      if (change !== undefined) note(`${change}; see \`kvctl cluster changes\``);
+      for (const node of nodes) {
+        const { id, report, reason } = node;
+        if (report?.memberChange?.needsSeeds === true) note(seedsWarning(id));
+        const name = isCopy(node) ? `${id} at ${reportedAt(node)}` : id;
+        if (report?.reason) note(`${name} is ${report.state}: ${report.reason}`);
+        if (report?.state === 'serving' && !reachesMajority(report)) note(cutOffNote(report));
+        for (const fault of report?.faults ?? []) note(`${id} has an injected fault: ${fault}`);
+        for (const line of [...repairNotes(node), ...storeNotes(node)]) note(line);
+        if (report === undefined) note(`${id} cannot be reached: ${reason}`);
+      }
+      for (const line of identityNotes(nodes, Date.now())) note(line);
+      for (const { sentence, advice } of findLayoutMistakes({ cluster, nodes }))
+        note(printable(`warning: ${sentence} ${advice}`));
+      for (const { sentence, advice } of copyFindings({ cluster, nodes }))
+        note(`${sentence} ${advice}`);
+      requireAllAnswered(nodes, orRescue(START_SILENT, { cluster, nodes }));
+      const failure = notServingFailure(nodes) ?? splitFailure({ cluster, nodes });
+      if (failure !== undefined) throw failure;
+    });
+}
+
+/** Names damaged stores that a node has kept, and which take up disk space. */
+function storeNotes({ id, report }: NodeReport): string[] {
+  // Until the node is rebuilt, --trust-folder may have to recover the data from such a store.
+  const advice = (folder: string): string =>
+    report?.state === 'serving' || report?.state === 'read-only'
+      ? `If no write is missing, delete ${folder} on that node`
+      : `Keep ${folder} until ${id} serves: it may hold the only copy of some writes`;
+  return (report?.setAside ?? []).map(
+    ({ folder, atMs, reason, bytes }) =>
+      `${id} has kept a damaged store of ${formatBytes(bytes)} since ${isoTime(atMs)} (${reason}). ${advice(folder)}`,
+  );
+}
+
+/** Undefined when a majority of the members is connected. */
+function splitFailure(look: Look): CommandFailure | undefined {
+  const able = look.nodes.filter(({ report }) => report !== undefined && reachesMajority(report));
+  if (able.length >= majority(look.nodes.length)) return undefined;
+  const quorum = reportLiveTolerance(look).find(({ level }) => level === 'QUORUM');
+  const effect = quorum?.now === 1 ? 'the membership cannot be changed' : 'requests at QUORUM fail';
+  return unavailable(
+    `no majority of the members can talk to each other: ${effect}`,
+    'If nodes have moved, start them with their new addresses in --members or --seeds. `kvctl doctor` shows which links fail.',
+  );
+}
+
+/** A node in machine output: its own report, and what was measured from here. */
+function nodeView({ id, address, zone, report, roundTripMs, reason }: NodeReport) {
+  if (report === undefined) return { id, address, zone, reachable: false, reason };
+  const { nodeId: _, hlc: __, ...status } = report;
+  return { id, address, zone, reachable: true, roundTripMs, ...status };
+}
+
+function stateOf({ report }: NodeReport): string {
+  if (report === undefined) return 'unreachable';
+  return report.faults.length > 0 ? `${report.state}, faults` : report.state;
+}

@@ -1,0 +1,11 @@
+import { KvCommand } from '../../options/kv-command.js';
+import { type Flags, changing, run } from './run-change.js';
+
+export function zoneCommand(): KvCommand {
+  return changing('zone', 'move a node to another zone')
+    .argument('<node>', 'node id')
+    .argument('<zone>', 'name of the new zone')
+    .action((id: string, zone: string, { absent }: Flags, self: KvCommand) =>
+      run(self, { kind: 'zone', id, zone, absent }),
+    );
+}

@@ -1,0 +1,86 @@
+import { once } from 'node:events';
+import type { Kv, Leader } from '../../../src/index.js';
+import { withKv } from '../../options/connection.js';
+import { CommandFailure, EXIT, usageError } from '../../output/failure.js';
+import { KvCommand } from '../../options/kv-command.js';
+import { printFields, type OutputFormat } from '../../output/output.js';
+import { interruption } from '../../process/interruption.js';
+import { onceHeld, release, runWhile, type HeldLease } from '../../process/run-while.js';
+import { type LeaseFlags, thisProcess, leaseCommand } from './lease-command.js';
+
+export function electCommand(): KvCommand {
+  return leaseCommand(
+    'elect',
+    'take part in a leader election, or observe one',
+    'candidate name shown to others',
+  )
+    .argument('<name>', 'election name; the election is stored in the key election/NAME')
+    .argument(
+      '[command...]',
+      'command to run as leader (default: hold the leadership until SIGINT or SIGTERM)',
+    )
+    .option('--observe', 'print the current leader and each change, without becoming a candidate')
+    .details(
+      `
+Waits to become the leader, then runs the command. Without a command, it prints the leader and
+waits for SIGINT or SIGTERM. On exit it resigns, and the next candidate takes over immediately. If
+it dies instead, the next candidate takes over after --ttl.
+
+The command is started and stopped as with kvctl lock. It receives the fencing token for its term
+in QUORATE_TOKEN.
+
+Returns the command's exit code, or:
+  0  stopped by SIGINT or SIGTERM, when there is no command
+  6  not elected within --wait
+  9  the leadership was lost
+
+Examples:
+  kvctl elect scheduler --as "$(hostname)" ./scheduler
+  kvctl elect scheduler --observe -o jsonl`,
+    )
+    .run(async (settings, name: string, words: string[], options: LeaseFlags) => {
+      const format = settings.output ?? 'table';
+      if (options.observe === true) {
+        if (words.length > 0) throw usageError('--observe: does not go with a command');
+        return withKv(settings, (kv) => observe(kv, name, format));
+      }
+      process.exitCode = await withKv(settings, async (kv) => {
+        const { as: value = thisProcess(), ttl: ttlMs, wait: waitMs } = options;
+        return onceHeld(
+          kv,
+          { what: `leadership of ${name}`, key: `election/${name}` },
+          (signal) => kv.election(name, { ttlMs }).campaign(value, { signal, waitMs }),
+          async (held, stopped) => {
+            const { token } = held;
+            const environment = { QUORATE_ELECTION: name, QUORATE_TOKEN: token };
+            if (words.length > 0) return runWhile(held, words, environment, options.grace);
+            await printLeader(format, { value, token });
+            return lead(held, stopped);
+          },
+        );
+      });
+    });
+}
+
+/** Holds the leadership until it is lost, or `stopped` fires. */
+async function lead(held: HeldLease, stopped: AbortSignal): Promise<number> {
+  if (!stopped.aborted && !held.signal.aborted)
+    await Promise.race([once(stopped, 'abort'), once(held.signal, 'abort')]);
+  if (held.signal.aborted)
+    throw new CommandFailure(EXIT.lost, 'LOST', (held.signal.reason as Error).message);
+  return (await release(held)) ? EXIT.ok : EXIT.lost;
+}
+
+/** Prints the current leader and each new one, until SIGINT or SIGTERM arrives. */
+async function observe(kv: Kv<Uint8Array>, name: string, format: OutputFormat): Promise<void> {
+  using stopped = interruption();
+  for await (const leader of kv.election(name).observe({ signal: stopped.signal }))
+    await printLeader(format === 'json' ? 'jsonl' : format, leader);
+}
+
+function printLeader(format: OutputFormat, leader: Leader | undefined): Promise<void> {
+  if (leader === undefined)
+    return printFields(format, [['leader', format === 'table' ? 'nobody' : '']], { leader: null });
+  const view = { leader: leader.value, token: leader.token };
+  return printFields(format, Object.entries(view), view);
+}
