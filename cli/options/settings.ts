@@ -1,6 +1,7 @@
 import { InvalidArgumentError, Option, type Command } from 'commander';
 import { CONSISTENCY_LEVELS, type Consistency } from '../../src/core/quorums/consistency.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../src/core/limits.js';
+import { parseHostPort } from '../../src/core/cluster/host-port.js';
 import { hexToBytes } from '../output/byte-text.js';
 import { formatDuration, parseDurationMs } from '../output/format.js';
 import { usageError } from '../output/failure.js';
@@ -113,9 +114,7 @@ export function parseEndpoints(list: string): readonly string[] {
     .filter((part) => part !== '');
   if (endpoints.length === 0) throw usageError('--endpoints: is empty; give HOST:PORT,...');
   for (const endpoint of endpoints) {
-    const match = /^(?:\[[0-9a-fA-F:.]+\]|[^:[\]/\s]+):(\d{1,5})$/.exec(endpoint);
-    const port = Number(match?.[1]);
-    if (match === null || port < 1 || port > 65_535) {
+    if (parseHostPort(endpoint) === undefined) {
       throw usageError(`--endpoints: "${endpoint}" is not HOST:PORT with a port of 1 to 65535`);
     }
   }

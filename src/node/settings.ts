@@ -1,4 +1,5 @@
 import * as v from 'valibot';
+import { parseHostPort, type HostPort } from '../core/cluster/host-port.js';
 import { MAX_REPLICATION } from '../core/members/member-list.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { DEFAULT_LIMITS, MAX_VALUE_BYTES, DEFAULT_MAX_DRIFT_MS } from '../core/limits.js';
@@ -70,7 +71,7 @@ const name = v.pipe(v.string(), v.regex(NAME, NAME_RULE));
 const address = v.pipe(
   v.string(),
   v.check(
-    (text) => parseAddress(text) !== undefined,
+    (text) => parseHostPort(text) !== undefined,
     'must be HOST:PORT with a port of 1 to 65535',
   ),
 );
@@ -105,7 +106,7 @@ const schemas = {
     v.maxLength(100, 'must name at most 100 addresses'),
     v.rawCheck(({ dataset, addIssue }) => {
       if (!dataset.typed) return;
-      const wrong = dataset.value.find((text) => parseAddress(text) === undefined);
+      const wrong = dataset.value.find((text) => parseHostPort(text) === undefined);
       if (wrong !== undefined) {
         addIssue({ message: `"${wrong}" is not HOST:PORT with a port of 1 to 65535` });
       }
@@ -125,7 +126,7 @@ const schemas = {
   'metrics-port': v.pipe(
     v.unknown(),
     v.transform(String),
-    v.transform((text) => parseAddress(text.includes(':') ? text : `127.0.0.1:${text}`)),
+    v.transform((text) => parseHostPort(text.includes(':') ? text : `127.0.0.1:${text}`)),
     v.check((found) => found !== undefined, 'must be a whole number from 1 to 65535, or HOST:PORT'),
   ),
   identity: v.string('must be a path'),
@@ -221,7 +222,7 @@ function complete(values: Values, source: SettingSource) {
     explicit,
     cluster: values.cluster ?? holder?.cluster ?? 'quorate',
     node,
-    listen: parseAddress(values.listen ?? self?.address ?? missing('listen')) as Address,
+    listen: parseHostPort(values.listen ?? self?.address ?? missing('listen')) as HostPort,
     members: hasGrown
       ? parseSetting('members', founders, 'founders in the identity file')
       : members,
@@ -280,18 +281,9 @@ function parseMember(text: string): Member | undefined {
   const match = /^([^=]+)=([^/]+)(?:\/(.+))?$/.exec(text);
   if (match === null) return undefined;
   const [, id = '', hostAndPort = '', zone = 'default'] = match;
-  if (!NAME.test(id) || !NAME.test(zone) || parseAddress(hostAndPort) === undefined)
+  if (!NAME.test(id) || !NAME.test(zone) || parseHostPort(hostAndPort) === undefined)
     return undefined;
   return { id, address: hostAndPort, zone };
-}
-
-type Address = { readonly host: string; readonly port: number };
-
-function parseAddress(text: string): Address | undefined {
-  const match = /^(\[[0-9a-fA-F:.]+\]|[^:[\]/\s]+):(\d{1,5})$/.exec(text);
-  if (match === null) return undefined;
-  const port = Number(match[2]);
-  return port >= 1 && port <= 65_535 ? { host: match[1] as string, port } : undefined;
 }
 
 function allDistinct(items: readonly string[]): boolean {

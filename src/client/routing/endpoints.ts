@@ -1,9 +1,7 @@
+import { parseHostPort } from '../../core/cluster/host-port.js';
 import { invalidArgument, type KvError } from '../../core/errors.js';
 import { typeOf } from '../codec.js';
 
-/** A name or an IPv4 address, or an IPv6 address in brackets, and a port. */
-const ENDPOINT =
-  /^(?:[a-zA-Z0-9_](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9_.])?|\[[0-9a-fA-F:.]+(?:%[\w.-]+)?\]):(\d{1,5})$/;
 const EXPECTED = 'must be host:port, or a list of them';
 
 const invalid = (problem: string): KvError => invalidArgument('endpoints', problem);
@@ -24,8 +22,7 @@ export function parseEndpoints(
     if (typeof text !== 'string') throw invalid(`must be host:port, got ${typeOf(text)}`);
     for (const part of text.split(',')) {
       const endpoint = part.trim();
-      const port = Number(ENDPOINT.exec(endpoint)?.[1] ?? 0);
-      if (port < 1 || port > 65_535) {
+      if (parseHostPort(endpoint) === undefined) {
         throw invalid(`${JSON.stringify(endpoint)} is not host:port with a port from 1 to 65535`);
       }
       found.add(endpoint);
