@@ -1,20 +1,25 @@
 #!/usr/bin/env node
+// The entry point of kvctl, Quorate's command-line tool. Most commands run from a prebuilt bundle,
+// which starts quickly. The commands listed below load the individual modules instead.
 import { runBundle } from './run-bundle.js';
 
 /**
- * Commands that serve, work for long or issue certificates. They run from the single modules, as the
- * tests do, with the libraries that are installed now, and with V8 tuned for steady load. Every
- * command works that way, so it does no harm if one of these words is only a key.
+ * Commands that run a server, run for a long time or issue certificates. They run from the
+ * individual modules, as the tests do, with the currently installed libraries and with V8 tuned for
+ * steady load. Every command works in that mode, so it is harmless if one of these words is
+ * actually a key or another argument.
  */
 const LONG = new Set(['serve', 'dev', 'cert', 'bench', 'echo-server', 'import', 'export', 'ui']);
 
-// The kernel does not end process 1, as in a container, by a signal that has no handler.
+// The kernel does not terminate PID 1, as in a container, on a signal that has no handler. Exit
+// explicitly, unless the command has installed its own handler.
 if (process.pid === 1) {
   for (const [signal, code] of Object.entries({ SIGINT: 130, SIGTERM: 143 }))
     process.on(signal, () => process.listenerCount(signal) === 1 && process.exit(code));
 }
 
-// Either way runs the command and ends the process. We get an error only if it cannot be loaded.
+// Both branches run the command and exit the process. An error reaches the `catch` only if the code
+// cannot be loaded.
 try {
   if (process.argv.some((word) => LONG.has(word))) {
     // V8 is tuned first, because loading the other modules causes the first garbage collection.

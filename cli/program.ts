@@ -1,3 +1,6 @@
+// Builds kvctl's command tree with commander: registers every command and the global options, and
+// configures the help output.
+
 import { Command, type Option } from 'commander';
 import { isatty } from 'node:tty';
 import pc from 'picocolors';
@@ -46,7 +49,7 @@ import { completeCommand, completionCommand } from './commands/meta/completion.j
 import { echoServerCommand } from './commands/bench/echo-server.js';
 import { versionCommand } from './commands/meta/version.js';
 
-/** The commands, under their titles in the help. */
+/** The command factories, grouped by their headings in the help. */
 const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
   'Keys:': [
     getCommand,
@@ -97,7 +100,10 @@ const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
   ],
 };
 
-/** Defines all commands, and runs none. Parsing a wrong command line throws a CommanderError. */
+/**
+ * Defines all commands without running any. Parsing an invalid command line throws a
+ * CommanderError.
+ */
 export function createProgram(): Command {
   const program = addGlobalOptions(new Command('kvctl'))
     .description('Command-line client and administration tool for Quorate.')
@@ -131,13 +137,18 @@ Examples:
   return program;
 }
 
-/** Commands whose help shows all global options. Most others take no level and no zone. */
+/**
+ * Commands whose help lists all global options. Most other commands do not use --consistency or
+ * --zone.
+ */
 const WITH_LEVELS = new Set(
   'get put del scan watch batch saga import export bench trace'.split(' '),
 );
+/** The global options that the help of other commands lists by default. */
 const TO_NODES = ['--endpoints', '--identity', '--timeout', '--output'];
+/** The global options that the help lists for specific commands, at any nesting level. */
 const FEWER_OPTIONS: Readonly<Record<string, readonly string[]>> = {
-  // Also below `trace`, which has all.
+  // This entry also applies to `trace cas`, which would otherwise inherit all options from `trace`.
   cas: TO_NODES,
   ui: ['--endpoints', '--identity', '--timeout'],
   version: ['--output'],
@@ -146,7 +157,11 @@ const FEWER_OPTIONS: Readonly<Record<string, readonly string[]>> = {
   completion: [],
 };
 
-/** Configures `command` and all below it. Commander does not pass settings on to `addCommand`. */
+/**
+ * Applies the shared help and error settings to `command` and all its subcommands, because
+ * commander does not propagate settings through `addCommand`. `globalOptions` are the ones to list
+ * in the help.
+ */
 function behaveAlike(command: Command, globalOptions: readonly Option[]): void {
   command
     .exitOverride()
@@ -165,9 +180,13 @@ function behaveAlike(command: Command, globalOptions: readonly Option[]): void {
   }
 }
 
-/** Colours only if this stream is a terminal and NO_COLOR is not set. */
+/**
+ * Returns color functions that are enabled only if the stream is a terminal and NO_COLOR is not
+ * set.
+ */
 function coloursOf(stream: { readonly fd: number }): ReturnType<typeof pc.createColors> {
-  // `isTTY` is undefined for a pipe. Given that, picocolors decides itself, and colours in CI.
+  // Use `isatty`, because `isTTY` is undefined for a pipe. Given undefined, picocolors would apply
+  // its own detection, which enables colors in CI.
   return pc.createColors(isatty(stream.fd) && (process.env['NO_COLOR'] ?? '') === '');
 }
 

@@ -1,17 +1,21 @@
-// An `import` would also load all optional parts of these modules, which takes milliseconds.
+// `getBuiltinModule` is used because an `import` would also load the lazily loaded parts of these
+// modules, which takes milliseconds.
 const fs = process.getBuiltinModule('node:fs');
 const { createRequire } = process.getBuiltinModule('node:module');
 const { Script } = process.getBuiltinModule('node:vm');
 
 /**
- * Runs kvctl from the one file that the build makes of it (cluster/build/bundle.ts).
+ * Runs kvctl from its single-file bundle, which cluster/build/bundle.ts builds. The entry point
+ * uses this for short commands, so that they start quickly.
  *
- * Finding and compiling some 300 modules takes several times as long as a request. So they are
- * joined, and what V8 has compiled is kept beside the bundle for the next run. Whoever can write
- * there can change the code as well, so the cache needs no more trust than the code.
+ * Resolving and compiling some 300 modules takes several times as long as a request. They are
+ * therefore bundled, and V8's compiled code is cached next to the bundle for the next run. Anyone
+ * who can write to that directory can also change the code, so the cache needs no more trust than
+ * the bundle.
  */
 export function runBundle(bundle: URL): void {
-  // V8 compares only the length of the source with the cache, so the name must tell builds apart.
+  // V8 validates a cache only against the length of the source, so the file name must identify the
+  // build.
   const built = fs.statSync(bundle).mtimeMs;
   const cache = new URL(`${process.version}-${process.arch}-${built}.cache`, bundle);
   const cachedData = ignoringErrors(() => fs.readFileSync(cache));
@@ -20,14 +24,17 @@ export function runBundle(bundle: URL): void {
     ...(cachedData && { cachedData }),
   });
   let hasConnected = false;
+  // This is undefined if there was no cache, and true if V8 rejected it.
   if (script.cachedDataRejected !== false) {
-    // V8 compiles a function at its first call. So the cache is saved only after a run that has
-    // made a request: other runs compile too little.
+    // V8 compiles a function on its first call. The cache is therefore saved only after a run that
+    // has made a request, because other runs compile too little.
     process.once('exit', (code) => {
       if (code === 0 && hasConnected) ignoringErrors(() => save(cache, script));
     });
   }
   const load = createRequire(bundle);
+  // The bundle evaluates to a function that takes `require` and its own URL. A run that loads
+  // http2, the transport of gRPC, is taken to have made a request.
   const main = script.runInThisContext() as (load: (id: string) => unknown, url: URL) => void;
   main((id) => {
     hasConnected ||= id.endsWith('http2');
@@ -35,7 +42,9 @@ export function runBundle(bundle: URL): void {
   }, bundle);
 }
 
-/** V8 may crash on half a cache. So the file gets its name only when all of it is on disk. */
+/**
+ * Writes the cache atomically through a temporary file, because V8 may crash on a partial cache.
+ */
 function save(cache: URL, script: InstanceType<typeof Script>): void {
   fs.accessSync(new URL('.', cache), fs.constants.W_OK);
   const draft = new URL(`${cache.href}.${process.pid}`);
@@ -47,7 +56,10 @@ function save(cache: URL, script: InstanceType<typeof Script>): void {
   }
 }
 
-/** Without a cache, as in a read-only folder, kvctl only starts more slowly. */
+/**
+ * Cache errors are harmless: without a cache, as in a read-only directory, kvctl just starts more
+ * slowly.
+ */
 function ignoringErrors<T>(action: () => T): T | undefined {
   try {
     return action();

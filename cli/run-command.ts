@@ -5,7 +5,10 @@ import { isJson, note } from './output/output.js';
 import { createProgram, stderrColours } from './program.js';
 import { AFTER_DASHES, commandInstead, refuseInvalidUtf8 } from './options/typed-words.js';
 
-/** Runs one command line. Reports an error on stderr and in `process.exitCode`. */
+/**
+ * Parses and runs one kvctl command line. If the command fails, it prints the error to stderr, as
+ * text or JSON according to --output, and sets `process.exitCode`.
+ */
 export async function runCommand(argv: readonly string[]): Promise<void> {
   const program = createProgram();
   try {
@@ -19,7 +22,11 @@ export async function runCommand(argv: readonly string[]): Promise<void> {
   }
 }
 
-/** Commander prints help and the release itself. Its other errors are reported as ours are. */
+/**
+ * Handles an error that commander threw while parsing, and returns the exit code. Commander also
+ * throws after it has printed the help or version, which needs no report. Anything else is reported
+ * as a usage error, with advice where possible.
+ */
 function endOfUsage(
   { code, message }: CommanderError,
   argv: readonly string[],
@@ -30,16 +37,20 @@ function endOfUsage(
   const problem = message.replace(/^error: /, '').replaceAll('\n', ' ');
   const unknown = /^unknown command '([^']*)'/.exec(problem);
   const here = unknown === null ? undefined : commandInstead(unknown[1] ?? '');
-  // Commander suggests the most similar name, which for `set` is `get`. We suggest `put`.
+  // Commander suggests the most similar name, which for `set` is `get`. Suggest the equivalent
+  // command, `put`, instead.
   if (here !== undefined)
     return report(usageError(`${unknown?.[0]}`, `The command is: kvctl ${here}`), format);
   const option = /^(?:unknown option|option) '(-[^', ]*)/.exec(problem)?.[1];
-  // A value such as -o can match a short option by accident. A long option was meant as one.
+  // A key or value that begins with a dash is mistaken for an unknown option, or matches a short
+  // option such as -o by accident. In those cases, advise using `--`. A known long option was
+  // presumably intended as an option.
   const isShort = code === 'commander.optionMissingArgument' && !argv.at(-1)?.startsWith('--');
   const isText = option !== undefined && (code === 'commander.unknownOption' || isShort);
   return report(usageError(problem, isText ? `${AFTER_DASHES} -- ${option}` : undefined), format);
 }
 
+/** Prints the error to stderr, and returns its exit code. */
 function report(error: unknown, format: string | undefined): number {
   const view = errorView(error);
   if (isJson(format)) {

@@ -1,3 +1,6 @@
+// The command line of the local cluster script (`npm run cluster`), which runs a development
+// cluster as processes on this machine and injects faults into it.
+
 import { relative, resolve } from 'node:path';
 import { createInterface } from 'node:readline/promises';
 import { Command, Option } from 'commander';
@@ -76,7 +79,7 @@ export function clusterProgram(): Command {
   return program;
 }
 
-/** Without a command, runs `up`, which may have options. */
+/** Prepends `up` to the arguments if they name no command. */
 export function withDefaultCommand(program: Command, args: readonly string[]): readonly string[] {
   const names = new Set([...program.commands.map((command) => command.name()), 'help']);
   const isHelp = args.some((arg) => arg === '-h' || arg === '--help');
@@ -242,7 +245,7 @@ function workplaceOf(command: Command): Workplace {
   };
 }
 
-/** Runs `work` under the lock of an existing cluster. */
+/** Runs `work` while holding the cluster's state lock. Throws if there is no cluster. */
 function change(command: Command, work: (at: Workplace) => Promise<void>): Promise<void> {
   const at = workplaceOf(command);
   // Checked before locking, which would create files in a folder without a cluster.
@@ -250,7 +253,7 @@ function change(command: Command, work: (at: Workplace) => Promise<void>): Promi
   return withStateLock(at.stateFolder, () => work(at));
 }
 
-/** Like `change`, but it is no error if there is no cluster. */
+/** Like `withLockedCluster`, but only prints a message if there is no cluster. */
 async function changeIfThere(at: Workplace, work: (at: Workplace) => Promise<void>): Promise<void> {
   if (readState(at.stateFolder) === undefined) at.say(`There is no cluster in ${at.shownFolder}.`);
   else await withStateLock(at.stateFolder, () => work(at));
@@ -269,6 +272,7 @@ async function confirmWipe({ shownFolder }: Workplace): Promise<void> {
   if (!/^y(es)?$/i.test(answer.trim())) throw new Problem('Nothing was deleted.');
 }
 
+/** Formats what `up` prints: the nodes, and some commands to try. */
 function summary({ shownFolder, script }: Workplace, state: ClusterState): string {
   const isDefaultLayout =
     state.identities === undefined &&
@@ -294,7 +298,7 @@ function summary({ shownFolder, script }: Workplace, state: ClusterState): strin
   ].join('\n');
 }
 
-/** Nodes are found with /proc or ps, and paused and stopped with signals. Windows has none of these. */
+/** The script needs /proc or ps to find nodes, and signals to control them. Windows has neither. */
 function refuseWindows(): void {
   if (process.platform !== 'win32') return;
   throw new Problem(

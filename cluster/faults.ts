@@ -1,17 +1,20 @@
+// Pure helpers for the local cluster's fault injection. They compute the fault settings for network
+// partitions, and parse the arguments of `skew` and `delay`. network.ts applies the settings.
+
 import { parseDurationMs } from '../cli/output/format.js';
 import type { FaultSettings } from '../src/wire/messages/reports.js';
 import { Problem } from './problem.js';
 
-/** The faults that a network partition adds to one node. */
+/** The peers to and from which one node drops messages during a network partition. */
 export type Cut = Pick<FaultSettings, 'dropTo' | 'dropFrom'>;
 
 const MAX_SKEW_MS = 24 * 60 * 60 * 1_000;
 const MAX_DELAY_MS = 60_000;
 
 /**
- * The faults of a network partition between two groups of nodes. If it is one-way, only messages to
- * the `isolated` nodes are lost. A node forgets its faults when it restarts, so both ends drop
- * messages.
+ * Computes each node's drop rules for a network partition between two groups. If it is one-way,
+ * only messages to the `isolated` nodes are lost. Both sides drop messages, because a node forgets
+ * its faults when it restarts.
  */
 export function partitionCuts(
   isolated: readonly string[],
@@ -32,7 +35,7 @@ export function withCut(faults: FaultSettings, cut: Cut): FaultSettings {
   };
 }
 
-/** Removes partitions and delays. The clock is not part of the network, so it stays as it is. */
+/** Removes partitions and delays. Clock skew is not a network fault, so it remains. */
 export function healed(faults: FaultSettings): FaultSettings {
   return { ...faults, dropTo: [], dropFrom: [], delayMs: 0 };
 }

@@ -1,3 +1,6 @@
+// The commands of the local cluster script that start, stop, pause and delete node processes. Each
+// process is recorded in the cluster's state file, so that later runs of the script can find it.
+
 import { existsSync, rmSync } from 'node:fs';
 import {
   CLUSTER_NAME,
@@ -36,8 +39,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { idsOf } from '../src/core/members/member-list.js';
 
 /**
- * Starts all nodes that are not running, and waits until the cluster is ready. What `wanted` leaves
- * open is taken from the existing cluster, or else from the defaults.
+ * Starts all nodes that are not running, and waits until the cluster is ready. Settings that
+ * `requested` omits are taken from the existing cluster, or else from the defaults.
  */
 export async function up(at: Workplace, wanted: Partial<LocalLayout>): Promise<ClusterState> {
   const nodeCount = NODES_PER_REGION * (wanted.regions ?? 1);
@@ -70,12 +73,15 @@ export async function start(
   await startMissing(at, state, places, wait);
 }
 
-/** Ends nodes at once, as a crash does: SIGKILL. */
+/** Kills nodes with SIGKILL, to simulate a crash. */
 export async function kill(at: Workplace, ids: readonly string[]): Promise<void> {
   await endEach(at, ids, 'killed');
 }
 
-/** Stops nodes, all at once. Requests in flight may finish: SIGTERM first, SIGKILL later. */
+/**
+ * Stops nodes concurrently (default: all). Sends SIGTERM so that requests in flight can finish, and
+ * SIGKILL after a grace period.
+ */
 export async function down(at: Workplace, ids: readonly string[] = []): Promise<void> {
   await endEach(at, ids, 'stopped');
 }
@@ -86,7 +92,7 @@ export async function restart(at: Workplace, ids: readonly string[]): Promise<vo
   await start(at, ids);
 }
 
-/** Sends SIGSTOP. The node keeps its connections, but answers nothing, as if its machine hung. */
+/** Sends SIGSTOP. The node keeps its connections but does not respond, as if its machine hung. */
 export function pause(at: Workplace, ids: readonly string[]): void {
   signalEach(at, ids, 'SIGSTOP', 'paused');
 }
@@ -101,7 +107,7 @@ export async function wipe(at: Workplace): Promise<void> {
   await down(at);
   for (const { id } of placesOf(state)) removeFiles(at, id);
   if (state.identities !== undefined) rmSync(state.identities, { recursive: true, force: true });
-  // The state comes last, so that an interrupted wipe can be run again.
+  // The state file is deleted last, so that an interrupted wipe can be run again.
   rmSync(`${at.stateFolder}/${STATE_FILE}`, { force: true });
   at.say(`Deleted all data of the cluster in ${at.shownFolder}.`);
 }
@@ -112,6 +118,7 @@ export function removeFiles({ stateFolder }: Workplace, id: string): void {
     rmSync(path, { recursive: true, force: true });
 }
 
+/** Throws if the options of `up` contradict the existing cluster. */
 function refuseOtherLayout(at: Workplace, state: ClusterState, wanted: Partial<LocalLayout>): void {
   const advice = `Delete it first (\`${at.script} wipe\`), or use another folder (\`--state-dir\`).`;
   if (wanted.identities !== undefined && state.identities === undefined)
@@ -164,7 +171,10 @@ async function startMissing(
   return state;
 }
 
-/** The certificates are valid for ten years, because nobody renews those of a local cluster. */
+/**
+ * Creates the TLS certificates of a secure cluster, unless they exist. They are valid for ten
+ * years, because nobody renews the certificates of a local cluster.
+ */
 async function issueIdentities(layout: LocalLayout): Promise<void> {
   if (layout.identities === undefined || existsSync(layout.identities)) return;
   const { CaFolder } = await import('../cli/commands/cert/ca-folder.js');
@@ -212,11 +222,11 @@ function signalEach(
 }
 
 /**
- * Restarts one node after the other, and stops a node only when all that run are ready. Nodes that
- * are down or paused come first: with one of them away, stopping another would cost the majority.
+ * Restarts one node at a time, and stops a node only when all running nodes are ready. Nodes that
+ * are down or paused go first, because stopping a second node could lose the majority.
  *
- * During the pause between two nodes, hints are delivered, and watches learn a position on the
- * restarted node. A watch without a position on any running node would have to begin anew.
+ * During the pause between two nodes, hints are delivered, and watches obtain a position on the
+ * restarted node. A watch without a position on any running node would have to start over.
  */
 export async function restartRolling(
   at: Workplace,

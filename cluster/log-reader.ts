@@ -1,3 +1,6 @@
+// Implements `npm run cluster -- logs`: reads the JSON log files of the local nodes, formats them,
+// and merges them in time order.
+
 import { closeSync, openSync, readSync, statSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { writeData } from '../cli/output/output.js';
@@ -15,7 +18,7 @@ export interface LogLine {
 const TAIL_BYTES = 4 * 1024 * 1024;
 const NEWLINE = 0x0a;
 
-/** Reads the log of one node while it grows, and formats it for people. */
+/** Reads and formats the log of one node incrementally, as the file grows. */
 export class LogReader {
   #offset: number;
   /** Whether reading starts in the middle of a line, which is then skipped. */
@@ -61,7 +64,10 @@ export class LogReader {
   }
 }
 
-/** Formats a line of JSON as `12:00:01.250Z n1 warn  message field="value"`. Other text stays. */
+/**
+ * Formats a JSON line as `12:00:01.250Z n1 warn message field="value"`. Other lines only get the
+ * node id as a prefix.
+ */
 export function showLogLine(nodeId: string, line: string): LogLine {
   const entry = objectIn<Record<string, unknown>>(Buffer.from(line));
   if (!('time' in entry && 'msg' in entry)) return { time: '', text: `${nodeId} ${line}` };

@@ -1,3 +1,6 @@
+// The entry point of the local cluster script (`npm run cluster`), which runs a development cluster
+// on this machine.
+
 import { CommanderError } from 'commander';
 import { errorLines, errorView, exitCodeOf } from '../cli/output/failure.js';
 import { note } from '../cli/output/output.js';
@@ -16,6 +19,7 @@ try {
   process.exitCode = tell(error);
 }
 
+/** Prints an error, and returns the exit code for it. */
 function tell(error: unknown): number {
   // Commander has printed its message. It is a usage error, unless help was asked for.
   if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : 2;

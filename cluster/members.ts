@@ -1,3 +1,6 @@
+// The `add`, `remove` and `replace` commands of the local cluster script. Each combines a
+// membership change in the cluster with starting or deleting the node's local process.
+
 import { existsSync } from 'node:fs';
 import { ChangeClient } from '../cli/admin/follow-change.js';
 import type { Member } from '../src/core/cluster/placement.js';
@@ -17,7 +20,10 @@ import { holdsWithin } from '../cli/process/system.js';
 const START_MS = 30_000;
 const REPLICAS = 3;
 
-/** Starts nodes, and adds them in one change. A cluster that began smaller gets three replicas. */
+/**
+ * Starts nodes and adds them in one membership change. If the cluster was created with fewer than
+ * three nodes, its replication factor is then raised to three.
+ */
 export async function addNodes(at: Workplace, count: number): Promise<void> {
   const { replication } = await withNewNodes(at, count, (nodes) => ({
     kind: 'add',
@@ -28,9 +34,13 @@ export async function addNodes(at: Workplace, count: number): Promise<void> {
     await carryOut(at, { kind: 'replication', replication: REPLICAS, absent: [] });
 }
 
-/** A node that does not run is declared dead. */
+/**
+ * Removes nodes and deletes their data. A node without a process is declared dead, so that the
+ * change does not wait for it.
+ */
 export async function removeNodes(at: Workplace, ids: readonly string[]): Promise<void> {
   for (const { id } of selectPlaces(existingState(at), ids)) {
+    // With `true`, this returns the current report instead of following a change.
     const { members } = await changeClientOf(at).progress(true);
     if (idsOf(members).includes(id))
       await carryOut(at, { kind: 'remove', id, absent: deadOf(at, id) });
@@ -55,7 +65,7 @@ export function changeClientOf(at: Workplace): ChangeClient {
   return new ChangeClient({ ...reachOf(existingState(at)), timeoutMs: 2_000 });
 }
 
-/** Starts nodes that are no members yet. Resolves when they answer. */
+/** Starts nodes that are not members yet, and resolves once they respond. */
 export async function startSpares(at: Workplace, count: number): Promise<Member[]> {
   const state = existingState(at);
   const used = numbersOf(state);
@@ -82,15 +92,17 @@ export async function startSpares(at: Workplace, count: number): Promise<Member[
   throw new Problem(`A new node does not answer. See \`${at.script} logs\`.`, 5);
 }
 
+/** Starts new nodes, and runs the membership change that `buildChange` returns for them. */
 async function withNewNodes(
   at: Workplace,
   count: number,
   changeFor: (nodes: Member[]) => MemberChange,
 ): Promise<ChangeProgress> {
-  // Nothing is started unless the cluster answers, and has no other change in progress.
+  // No node is started until the cluster responds and has no other change in progress.
   await changeClientOf(at).untilOver((await changeClientOf(at).progress(true)).listVersion);
   const nodes = await startSpares(at, count);
   try {
+    // A dry run. If the cluster rejects the change, the new nodes are deleted again.
     await changeClientOf(at).begin(changeFor(nodes), true);
   } catch (error) {
     for (const { id } of nodes) await deleteNode(at, id);
@@ -99,6 +111,7 @@ async function withNewNodes(
   return carryOut(at, changeFor(nodes));
 }
 
+/** Runs a membership change to completion, and saves the members' zones in the state file. */
 async function carryOut(at: Workplace, change: MemberChange): Promise<ChangeProgress> {
   const progress = new WaitingLine();
   const changing = changeClientOf(at).carryOut(change, {
@@ -122,10 +135,12 @@ async function deleteNode(at: Workplace, id: string): Promise<void> {
   writeState(at.stateFolder, { ...state, numbers: numbersOf(state).filter((n) => `n${n}` !== id) });
 }
 
+/** Returns the `absent` list (the nodes declared dead) for a change that removes this node. */
 function deadOf(at: Workplace, id: string): string[] {
   return isThere(existingState(at), id) ? [] : [id];
 }
 
+/** Returns the numbers in the node ids: 1 for n1, and so on. */
 function numbersOf(state: ClusterState): number[] {
   return placesOf(state).map(({ id }) => Number(id.slice(1)));
 }

@@ -1,3 +1,6 @@
+// The fault injection commands of the local cluster script: `partition`, `heal`, `skew` and
+// `delay`. They send fault settings to the running nodes, which simulate the faults themselves.
+
 import type { FaultSettings } from '../src/wire/messages/reports.js';
 import { formatSkew, healed, partitionCuts, withCut } from './faults.js';
 import { placesOf, selectPlaces } from './state/layout.js';
@@ -14,7 +17,7 @@ interface PartitionOptions {
   readonly oneWay?: boolean;
 }
 
-/** Cuts nodes off from others. Clients still reach all nodes. */
+/** Creates a network partition between nodes. Clients can still reach all nodes. */
 export async function partition(
   at: Workplace,
   ids: readonly string[],
@@ -66,7 +69,7 @@ export async function skew(at: Workplace, nodeId: string, skewMs: number): Promi
   );
 }
 
-/** Makes a node wait before every answer, and before every call to another node. */
+/** Makes a node wait before every response, and before every call to another node. */
 export async function delay(at: Workplace, nodeId: string, delayMs: number): Promise<void> {
   await setFaults(at, nodeId, { delayMs });
   at.say(
@@ -88,8 +91,8 @@ async function setFaults(
 }
 
 /**
- * Changes the faults of nodes, and returns the new ones. Throws if a node of `required` is not
- * running. Other such nodes are skipped.
+ * Applies a change to each node's fault settings, and returns the new settings. Throws if a node in
+ * `required` is not running. Other nodes that are not running are skipped.
  */
 async function changeFaults(
   at: Workplace,
@@ -105,7 +108,7 @@ async function changeFaults(
         ? `${id} is paused, so its faults cannot be changed. First continue it: \`${at.script} resume ${id}\`.`
         : `${id} is not running. Start it first: \`${at.script} start ${id}\`.`;
     if (required.includes(id)) throw new Problem(cannot, 5);
-    // A paused node keeps its faults, which people must know. An ended one has lost them.
+    // A paused node keeps its faults, so the user must be warned. One that exited has lost them.
     if (process === 'paused') at.say(cannot);
     return false;
   });

@@ -1,3 +1,5 @@
+// Spawns and stops the `kvctl serve` processes of the local cluster, and checks their ports.
+
 import { spawn, type ChildProcess } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
 import { closeSync, mkdirSync, openSync, renameSync, statSync } from 'node:fs';
@@ -23,7 +25,7 @@ import { holdsWithin } from '../cli/process/system.js';
 
 /** Relative to the compiled file in dist/cluster/. */
 const KVCTL_PATH = fileURLToPath(new URL('../cli/kvctl.js', import.meta.url));
-/** If the log is longer when a node starts, it is renamed to `n1.log.1`, which it replaces. */
+/** A log that is larger when its node starts is rotated to `n1.log.1`, replacing that file. */
 const MAX_LOG_BYTES = 32 * 1024 * 1024;
 /** Must be longer than the time that a node has to finish its requests (`--grace-ms`, 10 s). */
 const STOP_GRACE_MS = 15_000;
@@ -55,7 +57,7 @@ export function startNodeProcess(
     const child = spawn(process.execPath, args, {
       detached: true,
       stdio: ['ignore', log, log],
-      // The shell may have set the identity of a person, which a node must not inherit.
+      // The shell may have set a user's identity, which a node must not inherit.
       env: {
         ...process.env,
         QUORATE_IDENTITY: identityFile(layout, place.id),
@@ -76,7 +78,9 @@ export function startNodeProcess(
   }
 }
 
-/** Sends SIGTERM, and later SIGKILL. A paused process is continued, so that it sees SIGTERM. */
+/**
+ * Sends SIGTERM, then SIGKILL after a grace period. Resumes a paused process so that it can exit.
+ */
 export async function stopProcess(
   identity: ProcessIdentity,
 ): Promise<'stopped' | 'killed' | 'was gone'> {
@@ -96,12 +100,13 @@ export async function killProcess(identity: ProcessIdentity): Promise<'killed' |
   );
 }
 
+/** Returns the first of these nodes whose port is already in use. */
 export async function findTakenPort(places: readonly NodePlace[]): Promise<NodePlace | undefined> {
   const taken = await Promise.all(places.map(isTaken));
   return places.find((_, index) => taken[index]);
 }
 
-/** Whether a process accepts connections there. */
+/** Whether a process accepts connections at this address. */
 export function isListening({ host, port }: Pick<NodePlace, 'host' | 'port'>): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect(port, host, () => {
@@ -128,6 +133,7 @@ function hasEnded(identity: ProcessIdentity, withinMs: number): Promise<boolean>
   return holdsWithin(withinMs, LOOK_EVERY_MS, isGone);
 }
 
+/** Rotates the log if it is too large, and returns the offset at which new lines will start. */
 function prepareLog(file: string): number {
   const bytes = statSync(file, { throwIfNoEntry: false })?.size ?? 0;
   if (bytes <= MAX_LOG_BYTES) return bytes;

@@ -1,3 +1,6 @@
+// Inspects the nodes of the local cluster: the state of each process, the status that the node
+// reports, and whether it is ready. Also opens admin connections to the nodes.
+
 import type { NodeStatusReport } from '../src/wire/messages/reports.js';
 import { openUnaryClient, type UnaryClient } from '../src/wire/client/unary-client.js';
 import { IdentitySource } from '../src/wire/tls/identity-source.js';
@@ -9,18 +12,18 @@ import { withNode } from '../cli/admin/node-reports.js';
 /** The current state of a node: its process, and its own report. */
 export interface NodeView {
   readonly place: NodePlace;
-  /** `died`: it has ended, and this script has not ended it. */
+  /** `died` means that the process exited without this script stopping or killing it. */
   readonly process: 'running' | 'paused' | 'died' | 'killed' | 'stopped' | 'never started';
   readonly pid: number | undefined;
-  /** Whether the node reports that it is healthy. False if it does not answer. */
+  /** Whether the node reports that it is healthy. False if it does not respond. */
   readonly isHealthy: boolean;
-  /** Undefined if it does not answer. */
+  /** Undefined if the node does not respond. */
   readonly report: NodeStatusReport | undefined;
 }
 
 const ANSWER_WITHIN_MS = 1_000;
 
-/** The state of a node's process. Does not ask the node. */
+/** Reads the state of a node's process from the operating system, without contacting the node. */
 export function processOf(state: ClusterState, nodeId: string): NodeView['process'] {
   const { process, ended } = recordOf(state, nodeId);
   if (process === null) return ended ?? 'never started';
@@ -32,7 +35,10 @@ export function isThere(state: ClusterState, nodeId: string): boolean {
   return ['running', 'paused'].includes(processOf(state, nodeId));
 }
 
-/** Asks all running nodes at once. The port of any other node may belong to another process now. */
+/**
+ * Queries the running nodes concurrently. The others are not contacted, because their ports may now
+ * belong to other processes.
+ */
 export function viewNodes(state: ClusterState, places = placesOf(state)): Promise<NodeView[]> {
   return Promise.all(
     places.map(async (place): Promise<NodeView> => {
@@ -51,7 +57,7 @@ async function askNode(place: NodePlace): Promise<Pick<NodeView, 'isHealthy' | '
       client.health('quorate.v1.Kv').catch(() => 'UNKNOWN' as const),
       client.status().catch(() => undefined),
     ]);
-    // Another cluster's node may answer at the address of one that has just ended.
+    // A node of another cluster may respond at the address of one that has just exited.
     if (report?.nodeId !== place.id) return { isHealthy: false, report: undefined };
     return { isHealthy: health === 'SERVING', report };
   });
@@ -67,7 +73,7 @@ export function openClient({ endpoint, adminFile }: NodePlace, timeoutMs: number
   return openUnaryClient(endpoint, { timeoutMs, identity: identityIn(adminFile) });
 }
 
-/** How a client reaches the cluster as its admin. */
+/** Returns the endpoints and identity with which a client connects as the cluster's admin. */
 export function reachOf(state: ClusterState) {
   return { endpoints: endpointsOf(state), identity: identityIn(identityFile(state, 'admin')) };
 }
@@ -76,7 +82,7 @@ function identityIn(file: string | undefined): IdentitySource | undefined {
   return file === undefined ? undefined : new IdentitySource(file);
 }
 
-/** Uses a new connection, because an existing one might wait after an earlier failure. */
+/** Runs `use` on a new connection. An existing one might be backing off after a failure. */
 export function withClient<T>(
   { endpoint, adminFile }: NodePlace,
   use: (client: UnaryClient) => Promise<T>,
@@ -92,8 +98,8 @@ export function withClient<T>(
 export function unreadyReason(view: NodeView, all: readonly NodeView[]): string | undefined {
   if (view.process !== 'running') return view.process;
   if (view.report === undefined) return 'starting';
-  // Every node waits briefly at its start, with a reason that speaks of lost data. That would alarm
-  // people, so the reason is shown only if the wait lasts.
+  // Every node waits briefly at startup, with a reason that mentions lost data. That would alarm
+  // users, so the reason is shown only if the wait persists.
   if (!view.isHealthy && view.report.state === 'waiting') return 'waiting';
   if (!view.isHealthy) return view.report.reason || view.report.state;
   if (all.some(({ report }) => report !== undefined && report.faults.length > 0)) return undefined;

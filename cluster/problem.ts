@@ -1,4 +1,7 @@
-/** An error that the user can solve. Its message says what happened and what to do. */
+/**
+ * An error of the local cluster script that the user can fix. Its message says what happened and
+ * what to do, and is printed without a stack trace.
+ */
 export class Problem extends Error {
   override readonly name = 'Problem';
 

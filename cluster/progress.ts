@@ -1,4 +1,7 @@
-/** Progress on stderr. On a terminal, one line is redrawn. Otherwise each change prints a line. */
+/**
+ * Shows progress on stderr while the local cluster script waits. On a terminal, it redraws a single
+ * line. Otherwise it prints a new line for each change.
+ */
 export class WaitingLine {
   #shown = '';
 

@@ -13,8 +13,8 @@ const LOOK_EVERY_MS = 200;
 const SHOWN_LOG_LINES = 15;
 
 /**
- * Waits until all running nodes are ready, and shows progress. Throws if that takes longer than a
- * minute, or if a node of `started` ends, with the last lines of its log.
+ * Waits until all running nodes of the local cluster are ready, and shows progress. Throws after a
+ * minute, or if a node in `started` exits. In that case the error includes the end of its log.
  */
 export async function waitUntilReady(
   state: ClusterState,
@@ -26,8 +26,8 @@ export async function waitUntilReady(
   for (;;) {
     const dead = started.find(({ child }) => child.exitCode !== null || child.signalCode !== null);
     if (dead !== undefined) throw diedAtStart(dead, at);
-    // A view costs each node a connection and two calls, which its clients notice. So no node is
-    // asked while one does not even listen.
+    // An inspection costs each node a connection and two calls, which its clients notice. So no
+    // node is queried until all started nodes are listening.
     const listening = await Promise.all(started.map(({ place }) => isListening(place)));
     if (listening.includes(false) && performance.now() <= giveUpAtMs) {
       progress.show(started.map(({ place }) => `${place.id} starting`).join(' · '));

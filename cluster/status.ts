@@ -1,3 +1,6 @@
+// Implements `npm run cluster -- status`, which prints the state of each local node as a table or
+// as JSON.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import { connectedText, reported } from '../cli/admin/node-reports.js';
 import { formatBytes, formatCount, formatDuration, formatMs } from '../cli/output/format.js';
@@ -23,7 +26,7 @@ const COLUMNS: readonly Column<NodeView>[] = [
   reported('FAULTS', ({ faults }) => faults.join('; ') || '-'),
 ];
 
-/** Prints the state of every node. Returns whether all of them serve. */
+/** Prints the state of every node. Returns whether all of them are serving. */
 export async function showStatus(at: Workplace, format: 'table' | 'json'): Promise<boolean> {
   const views = await viewNodes(existingState(at));
   await printRows(format, COLUMNS, views, viewForMachines);

@@ -13,7 +13,10 @@ import { withStateLock } from './state/state-lock.js';
 import { readState } from './state/state.js';
 import { existingState, quietly, type Workplace } from './state/workplace.js';
 
-/** `kvctl ui` for the local cluster, with the faults of this script. */
+/**
+ * Implements `npm run cluster -- ui`: serves the same web console as `kvctl ui`, with added
+ * controls that inject faults into the local cluster.
+ */
 export function serveLocalConsole(at: Workplace, flags: ConsoleFlags): Promise<void> {
   const settings: Settings = {
     ...reachOf(existingState(at)),
@@ -27,7 +30,7 @@ export function serveLocalConsole(at: Workplace, flags: ConsoleFlags): Promise<v
 }
 
 function localCluster(at: Workplace): LocalCluster {
-  // The lock keeps other processes out. Faults of this one wait for each other here.
+  // The state lock excludes other processes. Within this process, injections queue up here.
   let turn: Promise<unknown> = Promise.resolve();
   const injectAlone = async (fault: Fault): Promise<void> => {
     try {

@@ -1,4 +1,7 @@
-/** The package's entry: connect to a cluster, read and write keys. */
+/**
+ * The package's main entry point: the public API of the Quorate client SDK. Start with `connect`,
+ * which returns a `Kv` for reading and writing keys.
+ */
 export { connect, createClient } from './client/connect.js';
 export { bytesCodec, jsonCodec, textCodec, type Codec, type JsonCodec } from './client/codec.js';
 export { json, type StandardSchema } from './client/json.js';

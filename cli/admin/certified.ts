@@ -5,8 +5,11 @@ import { IdentitySource } from '../../src/wire/tls/identity-source.js';
 import { unlessFails } from '../process/system.js';
 
 /**
- * The address and zone for which a node was certified: from the node's identity file if that lies
- * beside `own`, or else from the member list in `own`.
+ * Returns the address and zone recorded for node `id` when its certificate was issued, or undefined
+ * if no identity file lists that node. Access commands use this to recognize node names.
+ *
+ * `ownIdentity` is the identity file that kvctl runs with. The member list in `<id>.pem` in the
+ * same directory is tried first, and then the one in `ownIdentity`.
  */
 export function certifiedMember(own: IdentitySource | undefined, id: string): Member | undefined {
   if (own === undefined) return undefined;

@@ -1,3 +1,7 @@
+// The client side of a membership change, used by `kvctl cluster add`, `remove` and related
+// commands. It asks a member to begin the change and follows the progress. The cluster itself
+// carries out the change.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../src/core/errors.js';
 import { leadsTo, type MemberChange } from '../../src/core/members/member-change.js';
@@ -8,9 +12,12 @@ import { withNode } from './node-reports.js';
 import type { Settings } from '../options/settings.js';
 
 const PAUSE_MS = 100;
-/** Nodes may restart during a change. If none answers for this long, the command gives up. */
+/** Nodes may restart during a change. If none responds for this long, the command gives up. */
 const GIVE_UP_MS = 30_000;
-/** A node waits for silent members and for new nodes before it answers. */
+/**
+ * The minimum call timeout, because a node waits for unresponsive members and new nodes before it
+ * responds.
+ */
 const LEAST_TIMEOUT_MS = 10_000;
 
 type Reach = Pick<Settings, 'endpoints' | 'timeoutMs' | 'identity'>;
@@ -22,7 +29,9 @@ export interface ChangeWatcher {
   onProgress?(progress: ChangeProgress): void;
 }
 
-/** Talks to whichever member answers, while members come and go. */
+/**
+ * Sends membership calls to whichever member responds, and learns new addresses as members join.
+ */
 export class ChangeClient {
   readonly #endpoints: Set<string>;
 
@@ -30,17 +39,23 @@ export class ChangeClient {
     this.#endpoints = new Set(reach.endpoints);
   }
 
+  /** Asks the cluster to begin the change, or with `dryRun` only to validate it. */
   begin(change: MemberChange, dryRun = false): Promise<ChangeBegun> {
     return this.#ask((node) => node.changeMembers(change, dryRun));
   }
 
-  /** Resolves when the change is over. Rejects with a KvError, also if somebody has aborted it. */
+  /**
+   * Begins the change, and resolves when it is complete. Rejects with a KvError if it fails or is
+   * aborted.
+   */
   async carryOut(change: MemberChange, watcher: ChangeWatcher = {}): Promise<ChangeProgress> {
     for (;;) {
       await watcher.beforeBegin?.();
       const begun = await this.begin(change);
       watcher.onBegun?.(begun);
       const end = await this.untilOver(begun.listVersion, watcher);
+      // `again` means that the call only declared a node dead for an earlier change, so the
+      // requested change has yet to begin.
       if (begun.again) continue;
       if (leadsTo(firstList(end), change)) return end;
       throw new KvError('REFUSED', 'the change was aborted, or undone by a later one', {
@@ -49,7 +64,10 @@ export class ChangeClient {
     }
   }
 
-  /** With `once`, a member's current report. Otherwise follows the change, and returns the last. */
+  /**
+   * With `once`, returns a member's current progress report. Otherwise streams reports to
+   * `watcher`, and returns the last.
+   */
   async progress(once: boolean, watcher: ChangeWatcher = {}): Promise<ChangeProgress> {
     let last: ChangeProgress | undefined;
     await this.#ask((node) =>
@@ -62,6 +80,7 @@ export class ChangeClient {
     return last as ChangeProgress;
   }
 
+  /** Waits until the member list has at least this version, and no change is in progress. */
   async untilOver(listVersion: number, watcher: ChangeWatcher = {}): Promise<ChangeProgress> {
     let heardMs = performance.now();
     const onProgress = (progress: ChangeProgress): void => {
@@ -85,6 +104,10 @@ export class ChangeClient {
     }
   }
 
+  /**
+   * Tries `use` on each known endpoint in turn, until it succeeds or fails with a non-retryable
+   * error.
+   */
   async #ask<T>(use: (node: UnaryClient) => Promise<T>): Promise<T> {
     const reach = { ...this.reach, timeoutMs: Math.max(this.reach.timeoutMs, LEAST_TIMEOUT_MS) };
     let failure: KvError | undefined;

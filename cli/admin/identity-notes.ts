@@ -1,3 +1,7 @@
+// Builds the warnings about security that `kvctl cluster status` and `kvctl cert` print: nodes that
+// accept unauthenticated clients, identity files that cannot be reloaded, and certificates that
+// expire soon.
+
 import type { CertificateReport, IdentityReport } from '../../src/wire/messages/reports.js';
 import { formatDuration, formatItems } from '../output/format.js';
 
@@ -8,13 +12,16 @@ interface Reporting {
 
 const DAY_MS = 86_400_000;
 
-/** What `kvctl cluster status` says about open nodes and certificates. */
+/** Returns all such warnings, one line each. */
 export function identityNotes(nodes: readonly Reporting[], nowMs: number): string[] {
   const ending = certificatesInUse(nodes).filter(({ soon }) => soon);
   return [...nodes.flatMap(openNotes), ...staleNotes(nodes), ...endingNotes(ending, nowMs)];
 }
 
-/** For each name, the certificate that ends first, whichever node sees it. Sorted by their ends. */
+/**
+ * Returns, for each role and name, the earliest-expiring certificate that any node sees, sorted by
+ * expiry.
+ */
 export function certificatesInUse(nodes: readonly Reporting[]): CertificateReport[] {
   const first = new Map<string, CertificateReport>();
   const seen = nodes.flatMap(({ report }) => report?.identity?.certificates ?? []);
@@ -36,6 +43,10 @@ export function endingNotes(ending: readonly CertificateReport[], nowMs: number)
   ];
 }
 
+/**
+ * Describes the nodes that could not load their changed identity file, and still use the previous
+ * one.
+ */
 export function staleNotes(nodes: readonly Reporting[]): string[] {
   return nodes.flatMap(({ id, report }) => {
     const why = report?.identity?.stale ?? '';
@@ -43,7 +54,7 @@ export function staleNotes(nodes: readonly Reporting[]): string[] {
   });
 }
 
-/** `in 12 days`, `3 h ago`. */
+/** Formats a time relative to now, such as `in 12 days` or `3 h ago`. */
 export function whenText(leftMs: number): string {
   const ms = Math.abs(leftMs);
   const span = ms < 2 * DAY_MS ? formatDuration(ms) : formatItems(Math.round(ms / DAY_MS), 'day');

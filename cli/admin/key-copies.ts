@@ -1,3 +1,5 @@
+// Fetches and compares every replica's copy of one key, for `kvctl explain` and the web console.
+
 import { KvError } from '../../src/core/errors.js';
 import { formatVersion } from '../../src/core/records/version.js';
 import type {
@@ -9,17 +11,20 @@ import { asKvError, differs, unavailable, type CommandFailure } from '../output/
 import { askForMost, withMembers } from './node-reports.js';
 import type { Settings } from '../options/settings.js';
 
-/** What a replica knows about the key besides its copy. */
+/**
+ * A replica's repair state for the key: pending hints, tombstone GC horizons and recent
+ * comparisons.
+ */
 export interface KeyState {
   readonly node: string;
   readonly local?: LocalKeyReport;
-  /** Why the replica did not answer. */
+  /** Why the replica did not respond. */
   readonly reason?: string;
 }
 
 /**
- * Asks one node for all copies, and then each replica for its own state. A frozen node holds up
- * both steps, so the first gets half of the timeout, and the second what is left.
+ * Has one node read all copies, and then queries each replica for its own repair state. A hung node
+ * delays both steps, so the first gets half of the timeout, and the second the remainder.
  */
 export async function gatherCopies(key: Uint8Array, settings: Settings) {
   let endMs = Infinity;
@@ -48,7 +53,10 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
   return { report, cluster, states };
 }
 
-/** Undefined when all replicas answered and hold the same. */
+/**
+ * Returns the failure that sets the exit code, or undefined if all replicas responded with the same
+ * copy.
+ */
 export function verdictOnCopies(report: ExplainReport): CommandFailure | undefined {
   const answered = report.replicas.filter(isKnown);
   const copies = new Set(answered.map(copyOf));
@@ -66,7 +74,7 @@ export function verdictOnCopies(report: ExplainReport): CommandFailure | undefin
   );
 }
 
-/** Whether the replica has said what it stores. */
+/** Whether the replica has reported what it stores. */
 export function isKnown({ result }: ExplainedReplica): boolean {
   return result === 'found' || result === 'absent';
 }
@@ -75,7 +83,10 @@ function silentReplicas({ replicas }: ExplainReport): number {
   return replicas.filter((replica) => !isKnown(replica)).length;
 }
 
-/** Identifies a copy: the texts of two replicas are equal exactly if their copies are. */
+/**
+ * Returns a string that is equal for two replicas exactly if their copies are. A `hidden` copy is a
+ * tombstone that is about to be dropped, and counts as absent.
+ */
 function copyOf({ result, version, digest, hidden }: ExplainedReplica): string {
   if (hidden) return 'absent';
   return result === 'found' && version !== undefined

@@ -1,10 +1,14 @@
 import { createHistogram } from 'node:perf_hooks';
 
+/** The histogram's upper bound: 10 minutes, in microseconds. Longer latencies are clamped to it. */
 const LONGEST_US = 600_000_000;
 
-/** Latencies of one kind of operation, with three significant digits. */
+/**
+ * A histogram of the latencies of one kind of operation, with three significant digits. `kvctl
+ * bench` and the staleness probe use it.
+ */
 export class Latencies {
-  /** For how long the operations were run. */
+  /** How long the operations were run. The caller sets this. */
   durationMs = 0;
   readonly #histogram = createHistogram({ lowest: 1, highest: LONGEST_US, figures: 3 });
 

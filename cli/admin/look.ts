@@ -1,3 +1,7 @@
+// Defines `ClusterStatus`, the member list plus the status of every member at one time, which most
+// admin commands and the web console work from. Also has the helpers that refresh it, compute rates
+// from it, and send a further call to each member.
+
 import { KvError } from '../../src/core/errors.js';
 import type { Welcome } from '../../src/io/messages/link.js';
 import { deltaOf } from '../../src/observe/histogram.js';
@@ -16,16 +20,19 @@ import { hash32 } from '../../src/core/records/hash.js';
 import { createPlacement, partitionOf, type Placement } from '../../src/core/cluster/placement.js';
 import { idsOf, replicasBy } from '../../src/core/members/member-list.js';
 
-/** A member's status now, and a moment earlier. */
+/** A member with its current status (`report`) and possibly an earlier one (`before`). */
 export interface SeenMember extends NodeReport {
+  /** The node's slow requests, hot keys and busiest clients, if they were fetched. */
   readonly slow?: SlowResponse | undefined;
-  /** What the node tells clients, with its limits. */
+  /** The node's handshake response to clients, which includes its limits, if it was fetched. */
   readonly welcome?: Welcome | undefined;
 }
 
+/** A member that returned its status. */
 export type Running = SeenMember & { readonly report: NodeStatusReport };
 
 export interface Look {
+  /** One node's description of the cluster, including the member list. */
   readonly cluster: Welcome;
   readonly nodes: readonly SeenMember[];
 }
@@ -34,24 +41,33 @@ export function running({ nodes }: Look): Running[] {
   return nodes.filter((node): node is Running => node.report !== undefined);
 }
 
-/** The `HOST:PORT` of an endpoint, which may also name a member to forward to. */
+/**
+ * Returns the `HOST:PORT` of an endpoint. In `HOST:PORT/ID`, the id names a member to forward to.
+ */
 export function addressIn(endpoint: string): string {
   return endpoint.replace(/\/.*/, '');
 }
 
-/** Asks all members, also if the node at --endpoints has gone since the earlier look. */
+/**
+ * Queries all members again, and keeps each one's previous status as `before`. It also tries the
+ * members that responded earlier, in case the node at --endpoints has gone.
+ */
 export async function lookAgain(settings: Settings, earlier: Look): Promise<Look> {
   const known = running(earlier).map(({ endpoint }) => addressIn(endpoint));
   const { cluster, nodes } = await reportNodes({
     ...settings,
     endpoints: [...new Set([...known, ...settings.endpoints])],
   });
+  // A node gets a new writer id at each start, so a restarted node has no previous status.
   const beforeOf = ({ report }: NodeReport) =>
     running(earlier).find((node) => node.report.writer === report?.writer)?.report;
   return { cluster, nodes: nodes.map((node) => ({ ...node, before: beforeOf(node) })) };
 }
 
-/** How fast a counter grew between the two looks. Undefined if that is not known. */
+/**
+ * Returns how fast a counter grew between the node's two statuses, or undefined if either is
+ * missing.
+ */
 export function perSecond(
   { before, report }: SeenMember,
   count: (load: LoadStatus) => number,
@@ -61,7 +77,7 @@ export function perSecond(
   return (count(report.load) - count(before.load)) / seconds;
 }
 
-/** What some histograms gained between the two looks. */
+/** Returns the samples that the selected histograms gained between the node's two statuses. */
 export function lately(
   { before, report }: SeenMember,
   pick: (load: LoadStatus) => Durations[],
@@ -71,7 +87,10 @@ export function lately(
     : deltaOf([], []);
 }
 
-/** Asks all members at once; results are by node id. Those that gave no status are not asked again. */
+/**
+ * Calls all members concurrently, and returns responses and failures by node id. A member that sent
+ * no status, or whose release reports no load, fails without being called.
+ */
 export async function askEach<T>(
   settings: Settings,
   { nodes }: Look,
@@ -91,7 +110,10 @@ export async function askEach<T>(
   return found;
 }
 
-/** As {@link askEach}, but warns of members that did not answer. Throws if none did. */
+/**
+ * Like {@link queryAllNodesSettled}, but warns about members that did not respond, and throws if
+ * none did.
+ */
 export async function answersOf<T>(
   settings: Settings,
   look: Look,
@@ -105,7 +127,7 @@ export async function answersOf<T>(
   return answers;
 }
 
-/** A time of one node's clock, as the median clock of the cluster has it. */
+/** Converts a time on one node's clock to the cluster's median clock. */
 export function clusterTime({ nodes }: Look, nodeId: string, atMs: number): number {
   return atMs - (nodes.find(({ id }) => id === nodeId)?.report?.offsetMs ?? 0);
 }
@@ -119,13 +141,16 @@ export function replicaSets({ cluster: { members, replicationFactor } }: Look): 
   return replicasBy({ members, replication: replicationFactor }).map(idsOf);
 }
 
-/** The replicas of a key, in the order in which they are asked. */
+/** Returns the replicas of a key, in order of preference. */
 export function replicasOf(look: Look, key: Uint8Array): SeenMember[] {
   const ids = replicaSets(look)[partitionOf(hash32(key))] ?? [];
   return ids.flatMap((id) => look.nodes.find((node) => node.id === id) ?? []);
 }
 
-/** The nodes that serve. If none does, all nodes, so that their errors can say why. */
+/**
+ * Returns the serving nodes. If there are none, returns all nodes, so that their errors can explain
+ * why.
+ */
 export function servingAmong(nodes: readonly SeenMember[]): readonly SeenMember[] {
   const serving = nodes.filter(({ report }) => report?.state === 'serving');
   return serving.length > 0 ? serving : nodes;

@@ -1,3 +1,6 @@
+// Finds a working route from kvctl to each member, and fetches the member's status over it. Every
+// command that queries all nodes goes through `MemberSearch`.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { KvError } from '../../src/core/errors.js';
@@ -8,10 +11,13 @@ import { formatDuration } from '../output/format.js';
 import type { Settings } from '../options/settings.js';
 import { hears } from './peers.js';
 
-/** Once some node has answered, other ways to a member are tried after this time (RFC 8305). */
+/**
+ * Once any node has responded, direct calls get this head start before other routes are tried (RFC
+ * 8305).
+ */
 const HEAD_START_MS = 250;
 
-/** The status that was heard at an endpoint, or why there is none. */
+/** The status that an endpoint returned, or the reason why it returned none. */
 export interface StatusAnswer {
   /** `HOST:PORT`, or `HOST:PORT/ID` if the node at that address forwards to the member. */
   readonly endpoint: string;
@@ -19,13 +25,18 @@ export interface StatusAnswer {
   /** An earlier status. Undefined if there is none, or the node has been restarted since. */
   readonly before?: NodeStatusReport | undefined;
   readonly roundTripMs: number | undefined;
+  /** Why there is no report, for display. */
   readonly reason?: string | undefined;
-  /** The reason for programs: the error of the request, or that another node has answered. */
+  /** Why there is no report, for code: the call's error, or that an unexpected node responded. */
   readonly failure?: KvError | 'other-node' | undefined;
 }
 
+/** A member, with the result of querying its status. */
 export interface NodeReport extends Member, StatusAnswer {
-  /** Other nodes reach the member, but this machine does not, and they are too old to forward. */
+  /**
+   * Set if other nodes reach the member but this machine does not, and their release is too old to
+   * forward calls.
+   */
   readonly isOutOfReach?: true;
 }
 
@@ -33,6 +44,7 @@ type Heard = StatusAnswer & { readonly report: NodeStatusReport };
 
 const after = (ms: number) => sleep(ms, undefined, { ref: false });
 
+/** Builds the result of a failed status call. Rethrows anything but a KvError. */
 export function noAnswer(endpoint: string, error: unknown): StatusAnswer {
   if (!(error instanceof KvError)) throw error;
   const reason = error.message;
@@ -40,20 +52,26 @@ export function noAnswer(endpoint: string, error: unknown): StatusAnswer {
 }
 
 /**
- * Finds a way to each member. Behind port mappings or a tunnel, the addresses in the member list
- * work only among the nodes. So a member is asked at its address, else through a node that has
- * answered, else at --endpoints.
+ * Finds a route to each member. Behind port mappings or a tunnel, the addresses in the member list
+ * work only between the nodes. So these routes are tried with staggered starts, and the first
+ * response wins:
  *
- * A member may be far away, so it has the whole timeout while another node hears it. Otherwise it
- * is given up after `statusTimeoutMs`.
+ * 1. the member's own address;
+ * 2. each of --endpoints;
+ * 3. forwarding through a node that has responded.
+ *
+ * A member may be far away, so it gets the full request timeout if another node is in contact with
+ * it. Otherwise the search ends after `statusTimeoutMs`.
  */
 export class MemberSearch {
+  /** The status calls that were started, by endpoint. */
   readonly #asked = new Map<string, Promise<StatusAnswer>>();
+  /** The results of the calls that have finished, by endpoint. */
   readonly #answers = new Map<string, StatusAnswer>();
   readonly #headStart: Promise<undefined>;
   readonly #statusTimeout: Promise<unknown>;
 
-  /** `askStatus` is called at most once for an endpoint. */
+  /** `fetchStatus` is called at most once per endpoint. */
   constructor(
     private readonly cluster: Welcome,
     private readonly settings: Pick<Settings, 'endpoints' | 'statusTimeoutMs'>,
@@ -73,8 +91,8 @@ export class MemberSearch {
       if (await Promise.race([direct, this.#headStart])) return direct;
       const mapped = firstFound(this.settings.endpoints.map((each) => this.#ask(each, id)));
       await Promise.race([mapped, this.#headStart]);
-      // The call names the member even at the member's own endpoint, because a balancer may lead to
-      // another node next time.
+      // The call names the member even at the member's own endpoint, because a load balancer may
+      // pick another node next time.
       const entry = this.#heardFrom(id) ?? this.#witnessOf(id) ?? this.#heard[0];
       if (isOver || entry === undefined) return mapped;
       return (await this.#ask(`${entry.endpoint}/${id}`, id)) ?? mapped;
@@ -94,13 +112,16 @@ export class MemberSearch {
     return answer;
   }
 
-  /** Resolves with undefined unless this member answers. */
+  /**
+   * Resolves with the endpoint's status if it comes from member `id` of this cluster, and otherwise
+   * with undefined.
+   */
   async #ask(endpoint: string, id: string): Promise<Heard | undefined> {
     const answer = await this.#answerAt(endpoint);
     return this.#isOfCluster(answer) && answer.report.nodeId === id ? answer : undefined;
   }
 
-  /** The nodes that have answered without being forwarded to. */
+  /** The nodes that have responded directly, without forwarding. */
   get #heard(): Heard[] {
     return [...this.#answers.values()]
       .filter((answer) => this.#isOfCluster(answer))
@@ -111,11 +132,15 @@ export class MemberSearch {
     return this.#heard.find(({ report }) => report.nodeId === id);
   }
 
+  /** Finds a responding node that is currently in contact with member `id`. */
   #witnessOf(id: string): Heard | undefined {
     return this.#heard.find((node) => hears(node, id));
   }
 
-  /** Two clusters may have the same id, so the identity decides. Old releases report none. */
+  /**
+   * Two clusters may have the same id, so the random cluster identity decides. Old releases report
+   * none.
+   */
   #isOfCluster(answer: StatusAnswer): answer is Heard {
     const { clusterId, clusterIdentity = '' } = this.cluster;
     if (answer.report?.clusterId !== clusterId) return false;
@@ -132,7 +157,8 @@ export class MemberSearch {
       const reason = `${direct.reason}. ${witness} does reach it, but nodes before 0.4.0 cannot forward calls`;
       return { ...direct, reason, failure: undefined, isOutOfReach: true };
     }
-    // If no address of the member list works from here, a failure at this one says nothing.
+    // If no address in the member list works from here, the direct failure means nothing. In that
+    // case, report a responding node's view of the member.
     const addresses = new Map(this.cluster.members.map((each) => [each.id, each.address]));
     const isInside = this.#heard.some(
       (node) => node.endpoint === addresses.get(node.report.nodeId),
@@ -163,7 +189,7 @@ function codeOf(answer: StatusAnswer | undefined): string | undefined {
   return answer?.failure instanceof KvError ? answer.failure.code : undefined;
 }
 
-/** The first result that is not undefined. */
+/** Resolves with the first result that is not undefined, or with undefined if there is none. */
 function firstFound<T>(searches: readonly Promise<T | undefined>[]): Promise<T | undefined> {
   return new Promise((resolve, reject) => {
     const ends = searches.map(async (search) => {

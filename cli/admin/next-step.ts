@@ -1,4 +1,6 @@
-// Advice that `cluster status` and `doctor` share, so that they never name different steps.
+// Recovery advice that `cluster status` and `doctor` share, so that they never recommend different
+// steps. It covers a lost majority and stale copies. A stale copy is a process that runs under a
+// member's id on an old data folder, and that the members therefore refuse.
 
 import { NO_ADDRESS } from '../../src/core/members/addresses.js';
 import { idsOf } from '../../src/core/members/member-list.js';
@@ -8,7 +10,10 @@ import { formatNames } from '../output/format.js';
 import { addressIn, replicaSets, running, type Look, type SeenMember } from './look.js';
 import { witnessesOf, type Finding } from './verdict.js';
 
-/** A node's reason says first what has happened. Further sentences say what to do. */
+/**
+ * Splits the reason for a node's state into what happened (the first sentence) and what to do (the
+ * rest, if any).
+ */
 export function splitReason(reason: string): { what: string; step: string | undefined } {
   const end = reason.indexOf('. ');
   return end < 0
@@ -16,32 +21,41 @@ export function splitReason(reason: string): { what: string; step: string | unde
     : { what: reason.slice(0, end), step: `${reason.slice(end + 2)}.` };
 }
 
-/** `advice`, followed by the way out if the nodes that answer are no majority. */
+/**
+ * Returns `advice`. If the cluster or a partition has lost its majority, adds a pointer to `cluster
+ * rescue`, the forced removal of lost members.
+ */
 export function orRescue(advice: string, look: Look): string {
   const silent = idsOf(
     look.nodes.filter(({ id, report }) => !report && witnessesOf(look, id).length === 0),
   );
   const lacksMajority = (ids: readonly string[]): boolean =>
     ids.filter((id) => !silent.includes(id)).length < majority(ids.length);
-  // A node that waits for a decision of its own has named that.
+  // If a node's reason already tells the operator what to do, that step takes precedence.
   const hasOtherStep = running(look).some(({ report }) => splitReason(report.reason).step);
   if (hasOtherStep || ![idsOf(look.nodes), ...replicaSets(look)].some(lacksMajority)) return advice;
   const are = silent.length === 1 ? 'is' : 'are';
   return `${advice} If ${formatNames(silent)} ${are} gone for good, \`kvctl cluster rescue --lost ${silent.join(',')}\` shows what a rescue would lose.`;
 }
 
-/** Whether a refused copy has answered in place of the member. */
+/** Whether a stale copy has responded in place of the member. */
 export function isCopy({ report }: SeenMember): boolean {
   return report?.reason.endsWith(REFUSED_COPY) === true;
 }
 
-/** The address of the process that a report is about. That of a copy is not the member's. */
+/**
+ * Returns the address of the process that sent the report. For a stale copy, that may not be the
+ * member's address.
+ */
 export function reportedAt(node: SeenMember): string {
   // No member forwards to a copy that it refuses, so the endpoint is the copy's own.
   return isCopy(node) ? addressIn(node.endpoint) : node.address;
 }
 
-/** The processes that members refuse because they run on old data folders. */
+/**
+ * Returns a finding for each stale copy, whether members reported it or it responded to kvctl
+ * itself.
+ */
 export function copyFindings(look: Look): Finding[] {
   const refused = running(look)
     .flatMap(({ report }) => report.conditions?.refusedCopies ?? [])

@@ -1,3 +1,6 @@
+// Reads the recent log lines (events) that each node keeps in memory, and merges them into one
+// timeline for `kvctl events`, `kvctl top` and the web console.
+
 import { KEPT_LINES } from '../../src/observe/event-log.js';
 import type { LoggedEvent } from '../../src/wire/messages/reports.js';
 import { printable } from '../output/byte-text.js';
@@ -7,10 +10,13 @@ import { answersOf, clusterTime, type Look } from './look.js';
 
 export type NodeEvent = LoggedEvent & { readonly node: string };
 
-/** The lines that were read before, by the writer id of the node's run. */
+/** Events that were already fetched, by the node's writer id, which changes at each restart. */
 export type KnownEvents = Map<string | undefined, LoggedEvent[]>;
 
-/** Asks only for lines that are not `known`, and brings that up to date. */
+/**
+ * Returns the events of all nodes in time order. It fetches only those that are not in `cache`, and
+ * updates the cache.
+ */
 export async function readEvents(
   settings: Settings,
   look: Look,

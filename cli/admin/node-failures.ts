@@ -1,3 +1,6 @@
+// Turns unresponsive or non-serving nodes into the failure with which a status command exits after
+// printing its results.
+
 import { unavailable, type CommandFailure } from '../output/failure.js';
 import { adviceOnSilent, type NodeReport } from './node-reports.js';
 import { idsOf } from '../../src/core/members/member-list.js';
@@ -14,7 +17,10 @@ export function requireAllAnswered(nodes: readonly NodeReport[], advice = START_
   );
 }
 
-/** Undefined when every node that answered serves reads and writes. */
+/**
+ * Returns a failure that names the responding nodes which are not serving, or undefined if there
+ * are none.
+ */
 export function notServingFailure(
   nodes: readonly Pick<NodeReport, 'id' | 'report'>[],
 ): CommandFailure | undefined {

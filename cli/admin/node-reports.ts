@@ -1,3 +1,7 @@
+// The basic ways in which admin commands call nodes directly, without the SDK: one node, the best
+// informed of the --endpoints, or every member. A node's "report" is its response to the Status
+// call.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { KvError } from '../../src/core/errors.js';
@@ -11,14 +15,18 @@ import { MemberSearch, noAnswer, type NodeReport } from './member-search.js';
 import { figure, type Column } from '../output/output.js';
 import type { Settings } from '../options/settings.js';
 
-/** After a first, incomplete answer, how long to wait for a better one. */
+/** After an incomplete response, how long to wait for a better one. */
 const MORE_WITHIN_MS = 300;
 
 export type { NodeReport };
 
+/** Work that runs on a node between two status calls. */
 type Between = (node: UnaryClient, first: NodeStatusReport) => Promise<unknown>;
 
-/** Runs `use` on the plain gRPC services of one node, and closes the connection. */
+/**
+ * Runs `use` on the plain gRPC services of one node. Closes the connection afterwards, unless it is
+ * a persistent one of the web console.
+ */
 export async function withNode<T>(
   endpoint: string,
   settings: Pick<Settings, 'timeoutMs' | 'identity' | 'kept'>,
@@ -35,11 +43,12 @@ export async function withNode<T>(
 }
 
 /**
- * Asks all endpoints at once, and returns the most complete answer.
+ * Queries all endpoints concurrently, and returns the most complete response.
  *
- * A node that is cut off from the others may answer first, and knows less than they do. But waiting
- * for all answers would wait for hung nodes too. So an answer that misses nothing is returned at
- * once. After any other, better ones have {@link MORE_WITHIN_MS} to arrive.
+ * A node that is cut off from the others may respond first, and knows less than they do. But
+ * waiting for all responses would also wait for hung nodes. So a response for which `countMissing`
+ * is 0 is returned at once. After any other, better ones have {@link BETTER_RESPONSE_WAIT_MS} to
+ * arrive.
  */
 export function askForMost<T>(
   settings: Settings,
@@ -59,7 +68,7 @@ export function askForMost<T>(
   });
 }
 
-/** The first failure that no retry can fix, or else one that names each endpoint's reason. */
+/** Returns the first non-retryable failure, or else an error that lists each endpoint's reason. */
 function failureOfAll(endpoints: readonly string[], failures: readonly unknown[]): unknown {
   const refusal = failures.find((each) => !(each instanceof KvError) || !each.retryable);
   const [cause] = failures;
@@ -71,7 +80,10 @@ function failureOfAll(endpoints: readonly string[], failures: readonly unknown[]
   return new KvError('UNAVAILABLE', `no endpoint answered\n  ${reasons.join('\n  ')}`, { cause });
 }
 
-/** The endpoint of the node with most live connections, for work that one node does for all. */
+/**
+ * Returns the endpoint of the node with the most live connections, for work that one node
+ * coordinates.
+ */
 export async function bestConnected(settings: Settings): Promise<string> {
   const { endpoint } = await askForMost(
     settings,
@@ -87,7 +99,10 @@ function unheardBy({ peers, members }: NodeStatusReport): number {
   return peers.filter(({ nodeId, state }) => state !== 'connected' || !hears(nodeId)).length;
 }
 
-/** A node that is refused as a copy names no addresses, so the answer of another one is better. */
+/**
+ * Fetches the member list and cluster settings. A process that the members refuse as a stale copy
+ * withholds their addresses, so other responses are preferred.
+ */
 export function describeCluster(settings: Settings): Promise<Welcome> {
   return askForMost(
     settings,
@@ -97,8 +112,9 @@ export function describeCluster(settings: Settings): Promise<Welcome> {
 }
 
 /**
- * Finds the members with these ids, and runs `use` for each as soon as it is found or given up.
- * Handshakes are slow under load, so `node` is the connection on which the member has answered.
+ * Finds the members with these ids, and runs `use` for each as soon as its search succeeds or
+ * fails. Handshakes are slow under load, so `node` reuses the connection on which the member
+ * responded.
  */
 export async function withMembers<T>(
   settings: Settings,
@@ -137,8 +153,8 @@ export function memberNamed<M extends Member>(id: string, members: readonly M[])
 }
 
 /**
- * The status of every member, in the order of the member list. With `between`, each report also has
- * the status `before` it ran.
+ * Fetches the status of every member, in member list order. If `between` is given, it runs between
+ * two status calls, and each result has the first status as `before`.
  */
 export async function reportNodes(
   settings: Settings,
@@ -151,9 +167,10 @@ export async function reportNodes(
     if (first === undefined) return found;
     try {
       await between?.(node, first);
-      // The first call has included the time to connect, so a second one is measured.
+      // The first call included the time to connect, so the round trip is measured on a second one.
       const askedMs = performance.now();
       const report = await node.status();
+      // A different writer id means that the node has restarted between the calls.
       const earlier = between && first.writer === report.writer && { before: first };
       return { ...found, report, ...earlier, roundTripMs: performance.now() - askedMs };
     } catch (error) {
@@ -163,7 +180,10 @@ export async function reportNodes(
   return { cluster, nodes };
 }
 
-/** The status of a node, given by id or endpoint. Throws if it does not answer. */
+/**
+ * Fetches the status of a node, given by id or `HOST:PORT`. In the result, `through` is the address
+ * that was called if the member's own was not used. Throws if the node does not respond.
+ */
 export async function statusOf(name: string, settings: Settings) {
   if (name.includes(':')) {
     const [status, { members }] = await withNode(name, settings, (node) =>
@@ -186,14 +206,17 @@ export async function statusOf(name: string, settings: Settings) {
 const OUT_OF_REACH_ADVICE =
   'The cluster works with such a node. Add a way to it to --endpoints, run kvctl beside the nodes, or upgrade them.';
 
-/** `advice`, unless the silent nodes are healthy, and only this machine cannot reach them. */
+/**
+ * Returns `advice`, unless the unresponsive nodes are healthy and only this machine cannot reach
+ * them.
+ */
 export function adviceOnSilent(nodes: readonly NodeReport[], advice: string): string {
   const silent = nodes.filter(({ report }) => report === undefined);
   const isHealthy = silent.length > 0 && silent.every(({ isOutOfReach }) => isOutOfReach);
   return isHealthy ? OUT_OF_REACH_ADVICE : advice;
 }
 
-/** A column of what each node reports. It has a dash if a node does not say. */
+/** Builds a table column from a field of each node's report. A missing value is shown as a dash. */
 export function reported<T>(
   title: string,
   pick: (report: NodeStatusReport) => T | undefined,

@@ -1,4 +1,6 @@
-// What the status of a node says about its peers.
+// Reads from a node's status report which peers it can reach. Findings, stop checks and the web
+// console use these functions. `reaches` needs only an open connection, and `isInContactWith` also
+// needs a recent gossip ping.
 
 import { majority } from '../../src/core/quorums/consistency.js';
 import { maxRoundsBetweenPings } from '../../src/maintenance/gossip/gossip.js';
@@ -11,15 +13,23 @@ const PING_SLACK_MS = 400;
 type Running = { readonly report: NodeStatusReport };
 type Seen = { readonly report: NodeStatusReport | undefined };
 
-/** How long ago `node` was pinged by a peer. Undefined if its release cannot tell. */
+/**
+ * Returns how long ago the peer last pinged the node, or undefined if the node's release does not
+ * report it.
+ */
 export function heardAgoMs({ report }: Running, peerId: string): number | undefined {
   return report.load?.peers.find(({ nodeId }) => nodeId === peerId)?.heardAgoMs;
 }
 
-/** Caches `reachedBy`, which is asked for every pair of up to 100 nodes. */
+/**
+ * Caches `listReachablePeers` per report, because it is called for every pair of up to 100 nodes.
+ */
 const reached = new WeakMap<object, ReadonlySet<string>>();
 
-/** A node takes seconds to notice a cut. One that was injected is known at once. */
+/**
+ * Returns the ids of the node's connected peers. Links with an injected fault are excluded at once,
+ * because the node takes seconds to notice a broken link.
+ */
 export function reachedBy({ report }: Seen): ReadonlySet<string> {
   if (report === undefined) return new Set();
   const known = reached.get(report);
@@ -37,7 +47,7 @@ export function reaches(node: Seen, peerId: string): boolean {
   return reachedBy(node).has(peerId);
 }
 
-/** Whether the node works with this peer right now. */
+/** Whether the node is connected to the peer, and the peer's next ping is not overdue. */
 export function hears(node: Running, peerId: string): boolean {
   const { roundTripMs = 0 } = node.report.peers.find(({ nodeId }) => nodeId === peerId) ?? {};
   const agoMs = heardAgoMs(node, peerId) ?? 0;
@@ -45,7 +55,7 @@ export function hears(node: Running, peerId: string): boolean {
   return reachedBy(node).has(peerId) && agoMs < dueMs + PING_SLACK_MS + 2 * roundTripMs;
 }
 
-/** Whether the node works with a majority of the members, itself included. */
+/** Whether the node has live connections to a majority of the members, itself included. */
 export function reachesMajority(report: NodeStatusReport): boolean {
   const { peers, memberChange } = report;
   return livePeers(report).length + 1 >= majority(memberChange?.members ?? peers.length + 1);
@@ -61,7 +71,8 @@ export function cutOffNote(report: NodeStatusReport): string {
 }
 
 function livePeers({ peers, members }: NodeStatusReport): NodeStatusReport['peers'] {
-  // A connection can stay open although nothing passes. Gossip notices that.
+  // A connection can stay open although no messages get through, so gossip is checked too. A
+  // `tripped` peer is one whose circuit breaker is open.
   return peers.filter(
     ({ nodeId, state }) =>
       (state === 'connected' || state === 'tripped') &&

@@ -1,3 +1,6 @@
+// Runs anti-entropy on demand, for `kvctl repair` and `kvctl cluster catch-up`: each given node
+// compares its data with its peers, and copies the differences.
+
 import { KvError } from '../../src/core/errors.js';
 import type { PeerRepairReport } from '../../src/wire/messages/reports.js';
 import { asKvError } from '../output/failure.js';
@@ -6,7 +9,7 @@ import { Progress } from '../output/progress.js';
 import type { Settings } from '../options/settings.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 
-/** The comparison of one node with one peer, or `unreachable` if the node did not answer. */
+/** The result of comparing one node with one peer, or `unreachable` if the node did not respond. */
 export type RepairRow =
   | (PeerRepairReport & { readonly node: string; readonly unreachable: false })
   | {
@@ -16,7 +19,10 @@ export type RepairRow =
       readonly error?: KvError;
     };
 
-/** One after the other, because a node refuses a comparison while another one is in progress. */
+/**
+ * Repairs the nodes one at a time, because a node refuses a comparison while another is in
+ * progress.
+ */
 export async function repairAll(
   nodes: readonly NodeReport[],
   settings: Settings,

@@ -1,3 +1,6 @@
+// Formats a node's hinted handoff and anti-entropy state for `kvctl cluster status` and the other
+// commands that show it.
+
 import type {
   HintsReport,
   RepairStatusReport,
@@ -15,7 +18,10 @@ export const REPAIR_COLUMNS: readonly Column<NodeReport>[] = [
   reported('LAST COMPARED', ({ repair }) => repair.rounds.map(roundText).join('; ')),
 ];
 
-/** What an operator should know about the repair of a node. Empty if all is well. */
+/**
+ * Returns what an operator should know about a node's repair state. The list is empty if all is
+ * well.
+ */
 export function repairNotes({ id, report }: NodeReport): string[] {
   if (report === undefined) return [];
   const notes: string[] = [];
@@ -43,6 +49,7 @@ export function repairNotes({ id, report }: NodeReport): string[] {
   return notes;
 }
 
+/** Formats the number of pending hints for each target node. */
 export function hintedText({ owed }: HintsReport): string {
   if (owed.length === 0) return 'none';
   return owed.map(({ target, keys }) => `${formatCount(keys)} to ${target}`).join(', ');
@@ -52,7 +59,10 @@ function differingText({ treesReady, partitionsDiffering }: RepairStatusReport):
   return treesReady ? formatCount(partitionsDiffering) : 'rebuilding';
 }
 
-/** `n2 equal 3 s ago`, `n2 mended 5 keys (1.2 KiB) 3 s ago`, `n2 never`. */
+/**
+ * Formats the last comparison with a peer: `n2 equal 3 s ago`, `n2 repaired 5 keys (1.2 KiB) 3 s
+ * ago` or `n2 never`.
+ */
 export function roundText({ peer, result, reason, agoMs, keys, bytes }: RoundReport): string {
   if (result === 'never') return `${peer} never`;
   const ago = `${formatDuration(agoMs)} ago`;

@@ -1,3 +1,7 @@
+// Collects the slowest or the failed requests that the nodes have logged, for `kvctl slow`, `kvctl
+// top` and the web console. To explain each request, it finds the disk commit and the log warnings
+// that coincided with it.
+
 import type { LoggedCommit, LoggedRequest } from '../../src/wire/messages/reports.js';
 import { formatItems, formatMs } from '../output/format.js';
 import { memberNamed } from './node-reports.js';
@@ -6,26 +10,31 @@ import type { NodeEvent } from './node-events.js';
 import { hotKeys } from './findings/load-findings.js';
 import { answersOf, clusterTime, type Look } from './look.js';
 
-/** How well the clocks of two nodes can be compared. */
+/** The error allowed when comparing times from two nodes. */
 const CLOCK_SLACK_MS = 5;
+/** Log events this long before or after a request are attributed to it. */
 const EVENTS_WITHIN_MS = 500;
 
 export interface SlowOptions {
+  /** List failed requests instead of slow ones. */
   readonly failed?: true;
+  /** List only requests that this node coordinated or delayed. */
   readonly node?: string;
   readonly limit: number;
-  /** Does not fetch the log, which is most of what the nodes would send. */
+  /** Skip the event log, which is most of what the nodes would send. */
   readonly withoutLog?: true;
 }
 
 export interface Row extends LoggedRequest {
+  /** The id of the node that coordinated the request. */
   readonly through: string;
   /** The group commit that the request waited for, if that was among the slowest. */
   readonly commit: LoggedCommit | undefined;
-  /** What the nodes of the request warned of at that time. */
+  /** The warnings and errors that the nodes involved logged around the time of the request. */
   readonly events: NodeEvent[];
 }
 
+/** Returns the requests, slowest first (failed ones newest first), and notes about hot keys. */
 export async function readSlow(
   settings: Settings,
   look: Look,
@@ -71,6 +80,10 @@ export async function readSlow(
   return { rows, notes: Array.from(hotKeys({ ...look, nodes }), ({ sentence }) => sentence) };
 }
 
+/**
+ * Formats the DETAILS column: the error, the commit phases that took over 5% of the commit, and the
+ * trace id.
+ */
 export function details({ code, replicas, commit, traceId }: Row): string {
   const parts = code === 'OK' ? [] : [code, ...replicas];
   if (commit !== undefined) {

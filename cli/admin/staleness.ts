@@ -10,16 +10,18 @@ import type { LevelPair, Staleness } from './view-types.js';
 import { Latencies } from './latencies.js';
 
 const LEVELS = ['ONE', 'QUORUM', 'ALL', 'LINEARIZABLE'] as const;
+/** The delays between a write and its read, which trials cycle through. */
 export const DELAYS_MS = [0, 1, 10, 100];
-/** The longest that a trial keeps the next one waiting. */
+/** The maximum time for which a trial makes the next one wait. */
 const TURN_MS = 10;
 const AFTER_ERROR_MS = 50;
-/** If the probe is killed, its keys go by themselves. */
+/** Makes the keys expire if the probe is killed before it deletes them. */
 const TTL_MS = 60_000;
 const VALUE = Buffer.from('probe');
 /** Errors that no retry can fix. */
 const FATAL = new Set(['FORBIDDEN', 'UNAUTHENTICATED', 'INVALID_ARGUMENT']);
 
+/** The key and the measurements for one combination of write level and read level. */
 interface Pair extends Pick<LevelPair, 'write' | 'read' | 'overlaps' | 'after'> {
   readonly key: Uint8Array;
   readonly endpoints: readonly string[];
@@ -29,12 +31,14 @@ interface Pair extends Pick<LevelPair, 'write' | 'read' | 'overlaps' | 'after'> 
 }
 
 /**
- * Measures how often a read misses an acknowledged write (t-visibility, Bailis et al. 2012).
+ * Measures how often a read misses an acknowledged write (t-visibility, Bailis et al. 2012), for
+ * `kvctl bench --staleness` and the web console. A trial writes a key, waits, reads it and compares
+ * the versions.
  *
- * The SDK would send a read where it has sent the write, and see nothing stale. So each request
- * goes through a replica chosen at random, as if writer and reader were different programs. A read
- * may repair, so each write is read only once. Each pair of levels has one key, and one request
- * in flight.
+ * The SDK would send the read to the same node as the write, and see nothing stale. So each request
+ * goes through a random replica, as if writer and reader were different programs. A read may
+ * trigger read repair, so each write is read only once. Each pair of levels has one key, and one
+ * request in flight.
  */
 export class StalenessProbe {
   readonly #pairs: readonly Pair[];
@@ -70,7 +74,7 @@ export class StalenessProbe {
     this.#pairs = LEVELS.flatMap((write) => LEVELS.map((read) => pairOf(write, read)));
   }
 
-  /** 0 to 1. */
+  /** The elapsed fraction of the run, from 0 to 1. */
   get progress(): number {
     return Math.min((performance.now() - this.#beganMs) / (this.seconds * 1_000), 1);
   }
@@ -113,7 +117,10 @@ export class StalenessProbe {
     }
   }
 
-  /** Trials take turns. At the same time, they would measure how long they wait for each other. */
+  /**
+   * Waits for the previous trial, and returns a function that lets the next one start. Concurrent
+   * trials would measure how long they wait for each other.
+   */
   async #takeTurn(): Promise<() => void> {
     const before = this.#turn;
     let end!: () => void;
@@ -123,7 +130,10 @@ export class StalenessProbe {
     return end;
   }
 
-  /** Calls `onLongWait` when the nodes are free for another trial. */
+  /**
+   * Runs one trial. Calls `onLongWait` before a long delay, during which another trial can use the
+   * nodes.
+   */
   async #trial(pair: Pair, round: number, onLongWait: () => void): Promise<void> {
     const { key, endpoints } = pair;
     const cell = pair.after[round % pair.after.length] as Pair['after'][number];
@@ -145,7 +155,9 @@ export class StalenessProbe {
     if (compareVersions(read, written) < 0) cell.stale++;
   }
 
-  /** Deletes through each replica, so that the key goes on both sides of a network partition. */
+  /**
+   * Deletes through each replica, so that the key is removed on both sides of a network partition.
+   */
   async #remove({ key, endpoints }: Pair): Promise<void> {
     const ends = await Promise.allSettled(
       endpoints.map((endpoint) => this.#client(endpoint).delete(key, { consistency: 'ONE' })),

@@ -1,20 +1,23 @@
+// Lays out the spans of a trace as a timeline, for `kvctl trace` and the web console.
+
 import type { Span } from '../../src/wire/messages/reports.js';
 import { formatMs } from '../output/format.js';
 import { figure, renderTable } from '../output/output.js';
 
 const BAR_WIDTH = 40;
+/** By default, internal spans shorter than this fraction of the trace are hidden. */
 const SHOWN_SHARE = 0.05;
 
 interface Row {
   readonly span: Span;
   readonly depth: number;
-  /** Since the beginning of the trace. */
+  /** The span's start, relative to the start of the trace. */
   readonly fromMs: number;
 }
 
 /**
- * Orders spans as a tree on one time axis. Clocks of nodes differ, so a span is placed in the middle
- * of a parent on another node.
+ * Orders spans as a tree on one time axis, and returns the rows with the trace's total duration.
+ * Node clocks differ, so a span whose parent is on another node is centered within that parent.
  */
 export function placeSpans(spans: readonly Span[]): { rows: Row[]; wholeMs: number } {
   const unplaced = new Set(spans.toSorted((a, b) => a.atMs - b.atMs));
@@ -58,6 +61,10 @@ export function traceText(spans: readonly Span[], all: boolean): string {
   );
 }
 
+/**
+ * Names a span by the peer that it calls, or else by its operation. `texts` holds the span's string
+ * attributes.
+ */
 export function labelOf({ name, texts }: Span): string {
   const { 'server.address': host, 'server.port': port } = texts;
   const called = texts['quorate.peer'] ?? (host && `${host}:${port}`);

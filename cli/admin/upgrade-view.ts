@@ -1,9 +1,17 @@
+// Summarizes the state of a rolling upgrade, for `kvctl cluster status` and the web console. Each
+// node reports lists of features: `knows` (its release supports them), `needs` (a release must
+// support them to open the node's data, which rules out a downgrade) and `pending` (they wait for
+// `kvctl cluster finalize`).
+
 import { missingFrom, NO_FEATURES } from '../../src/core/cluster/features.js';
 import type { NodeReport } from './node-reports.js';
 
 type Member = Pick<NodeReport, 'id' | 'report'>;
 
-/** What all nodes know, and which step of an upgrade waits for which node. A line each. */
+/**
+ * Returns a line with the features that all responding nodes support, and one with the next step of
+ * an unfinished upgrade.
+ */
 export function upgradeLines(nodes: readonly Member[]): string[] {
   const answered = nodes.filter(({ report }) => report !== undefined);
   const silent = nodes.filter(({ report }) => report === undefined);
@@ -23,7 +31,7 @@ export function upgradeLines(nodes: readonly Member[]): string[] {
   } else if (needs.some((name) => pending.includes(name))) {
     lines.push(`Upgrade: partly final, with no way back. Run \`kvctl cluster finalize\`${when}.`);
   } else if (pending.length > 0) {
-    // A silent node may be the only one that an interrupted `finalize` has reached.
+    // An unresponsive node may be the only one that an interrupted `finalize` has reached.
     const state =
       silent.length === 0 ? 'not final, so nodes can still go back' : `not final on ${who}`;
     lines.push(`Upgrade: ${state}. To end it, run \`kvctl cluster finalize\`${when}.`);

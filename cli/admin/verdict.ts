@@ -1,36 +1,50 @@
+// Defines `Finding`, a problem that `kvctl doctor` reports, and computes the verdict: the
+// one-sentence summary of the cluster's health at the top of `doctor`, `top` and the web console.
+
 import { FULL_DISK } from '../../src/io/observations.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 import { majority } from '../../src/core/quorums/consistency.js';
 import { replicaSets, running, type Look, type Running, type SeenMember } from './look.js';
 import { hears, reaches } from './peers.js';
 
-/** A commit hangs after this time, by which writes with the default timeout have failed. */
+/**
+ * A disk commit counts as hung after this time, by which writes with the default timeout have
+ * failed.
+ */
 const HUNG_MS = 5_000;
 
+/** A problem, with advice. The field names are part of the JSON output. */
 export interface Finding {
-  /** A stable name, for scripts. */
+  /** A stable code for the kind of problem, such as `disk-full`, for scripts. */
   readonly trouble: string;
   /** Empty if the finding is about the layout of the whole cluster. */
   readonly node: string;
-  /** Whether something fails now. Otherwise it will cause trouble. */
+  /** Whether something is failing now. Otherwise the finding is a warning. */
   readonly fails?: boolean;
+  /** Describes the problem to the operator. */
   readonly sentence: string;
   readonly advice: string;
   /** The node whose failure explains this finding. */
   readonly because?: string | undefined;
 }
 
-/** Whether a commit hangs, not counting pauses of the process. The node still says `serving`. */
+/**
+ * Whether a disk commit hangs, not counting pauses of the process. Such a node still reports
+ * `serving`.
+ */
 export function diskHangs({ load }: Running['report']): boolean {
   return load !== undefined && load.disk.committingMs > HUNG_MS + load.loop.worstMs;
 }
 
-/** The members that work with this one right now. */
+/** Returns the ids of the members that are currently in contact with member `id`. */
 export function witnessesOf(look: Look, id: string): string[] {
   return idsOf(running(look).filter((node) => hears(node, id)));
 }
 
-/** Whether requests work for the partition that is worst off, and would after one more failure. */
+/**
+ * Describes whether QUORUM requests work for the worst-off partition, and whether they would after
+ * one more failure.
+ */
 export function verdictOf(look: Look): string {
   const serves = ({ id, report }: SeenMember): boolean =>
     report
@@ -38,6 +52,7 @@ export function verdictOf(look: Look): string {
       : witnessesOf(look, id).length > 0;
   const serving = new Set(idsOf(look.nodes.filter(serves)));
   const groups = replicaSets(look);
+  // Counts the most serving replicas of a partition that any single coordinator can reach.
   const mostOf = (ids: string[]): number => {
     const usable = ids.filter((id) => serving.has(id));
     let most = 0;

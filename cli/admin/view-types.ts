@@ -12,13 +12,17 @@ export interface ToleranceRow {
   readonly afterZoneLoss: string;
 }
 
-/** Also the JSON of `kvctl bench --staleness`. */
+/**
+ * The result of the staleness probe, which measures how often a read misses an acknowledged write.
+ * It is also the JSON output of `kvctl bench --staleness`.
+ */
 export interface Staleness {
   readonly pairs: readonly LevelPair[];
   /** Keys that could not be deleted. They expire within a minute. */
   readonly keysLeft: number;
 }
 
+/** The measurements for one combination of write level and read level. */
 export interface LevelPair {
   readonly write: Consistency;
   readonly read: Consistency;
@@ -26,7 +30,11 @@ export interface LevelPair {
   readonly overlaps: boolean;
   readonly writeLatency: Latency;
   readonly readLatency: Latency;
+  /**
+   * For each delay in `ms` between write and read: the number of reads, and how many were stale.
+   */
   readonly after: readonly { readonly ms: number; reads: number; stale: number }[];
+  /** The number of failed trials, by error code. */
   readonly errors: Readonly<Record<string, number>>;
 }
 

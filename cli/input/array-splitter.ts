@@ -1,3 +1,6 @@
+// Splits a streamed JSON array into its elements, so that commands such as `kvctl import` can read
+// arrays that are larger than memory.
+
 import { BoundedText, MAX_RECORD_BYTES, type TakenText } from './bounded-text.js';
 import { BrokenInput } from './broken-input.js';
 import type { RecordPlace } from './record-assembler.js';
@@ -6,11 +9,20 @@ import type { RecordPlace } from './record-assembler.js';
 export type RawRecord = RecordPlace & TakenText;
 
 export interface ArrayOptions {
-  /** The input has only the elements, without brackets around them or commas between them. */
+  /**
+   * The input is a sequence of objects or arrays, with no enclosing brackets and no commas between
+   * them.
+   */
   readonly isBare?: boolean;
-  /** The input was decoded, so byte offsets do not match the file. Errors name only the line. */
+  /**
+   * The input was converted from another encoding, so byte offsets do not match the file and errors
+   * report only the line.
+   */
   readonly isDecoded?: boolean;
-  /** What may follow the array, compared without white space. Undefined: nothing. */
+  /**
+   * A pattern for the text that may follow the array, with white space removed. By default, no text
+   * may follow.
+   */
   readonly tail?: RegExp;
 }
 
@@ -27,14 +39,23 @@ const LONGEST_TAIL = 1_000;
 
 const FOLLOWED = 'something follows the end of the array';
 
+/**
+ * What the splitter expects next:
+ *
+ * - `array`: the opening bracket.
+ * - `first`: the first element, or the closing bracket. With `isBare`, any further element.
+ * - `element`: an element, after a comma.
+ * - `inside`: the rest of the current element.
+ * - `nothing`: the array is closed, and only the tail may follow.
+ */
 type Expecting = 'array' | 'first' | 'element' | 'inside' | 'nothing';
 
 /**
- * Splits a JSON array into the texts of its elements. It counts brackets outside strings, and
- * leaves the rest of the syntax to JSON.parse.
+ * Finds the elements by counting brackets outside strings, and leaves all other syntax checks to
+ * JSON.parse.
  *
- * After a syntax error between elements, nothing that follows can be trusted. Then it returns the
- * elements before the error, and the next call throws {@link BrokenInput}.
+ * After a syntax error between elements, the rest of the input cannot be trusted. `push` then
+ * returns the elements before the error, and the next call throws {@link UnreadableInputError}.
  */
 export class ArraySplitter {
   /** The text after the array, without white space. */
@@ -42,11 +63,14 @@ export class ArraySplitter {
   readonly #record = new BoundedText(MAX_RECORD_BYTES);
   readonly #isBare: boolean;
   #expecting: Expecting = 'array';
+  /** The number of open brackets within the current element. */
   #depth = 0;
   #inString = false;
   #escaped = false;
   #line = 1;
+  /** The line on which the current element begins. */
   #startLine = 1;
+  /** The offset of the current chunk in the input, in bytes. */
   #byte = 0;
   #fault: BrokenInput | undefined;
 
@@ -55,6 +79,7 @@ export class ArraySplitter {
     if (this.#isBare) this.#expecting = 'first';
   }
 
+  /** Consumes the next chunk of the input, and returns the elements that end in it. */
   push(chunk: Uint8Array): RawRecord[] {
     if (this.#fault !== undefined) throw this.#fault;
     const records: RawRecord[] = [];
@@ -124,7 +149,7 @@ export class ArraySplitter {
     return { line: this.#startLine, endByte: this.#byte + to, text: text.trim(), problem };
   }
 
-  /** Reads a byte outside elements. Returns whether an element begins there. */
+  /** Handles a byte that is outside any element. Returns true if an element begins at this byte. */
   #between(code: number, at: number): boolean {
     if (isBlank(code) || (this.#expecting === 'array' && isByteOrderMark(code))) return false;
     if (this.#expecting === 'array') {

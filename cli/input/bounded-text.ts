@@ -1,18 +1,27 @@
+// Collects the bytes of one line or record of an input file, up to a size limit. The line splitter
+// and the JSON array splitter use it for text that spans several chunks of the stream.
+
 import { isUtf8 } from 'node:buffer';
 import { bufferOf } from '../../src/core/bytes.js';
 
-/** Largest size of a line or record. It bounds memory for any input. */
+/** The maximum size of a line or record. It bounds memory use for any input. */
 export const MAX_RECORD_BYTES = 16 * 1024 * 1024;
 
+/** The problem that is reported for invalid UTF-8. It completes a sentence such as "line 7 ...". */
 export const NOT_UTF8 = 'is not UTF-8; if it is Windows-1252, give --encoding windows-1252';
 
 export interface TakenText {
   readonly text: string;
-  /** Why the text cannot be used: {@link NOT_UTF8}, or too long, in which case it is empty. */
+  /**
+   * Why the text cannot be used: it is {@link NOT_UTF8}, or it is too long, in which case `text` is
+   * empty.
+   */
   readonly problem?: string | undefined;
 }
 
-/** Joins the parts of a text that spans chunks. Drops a text that is too long. */
+/**
+ * A buffer for one text. Once the text exceeds `maxBytes`, its bytes are counted but not stored.
+ */
 export class BoundedText {
   #parts: Uint8Array[] = [];
   #bytes = 0;
@@ -30,7 +39,7 @@ export class BoundedText {
     else this.#parts.push(chunk.subarray(from, to));
   }
 
-  /** Returns the text, and starts the next one. */
+  /** Returns the collected text, and empties the buffer for the next one. */
   take(): TakenText {
     const bytes = this.#bytes;
     const whole = this.#parts.length === 1 ? this.#parts[0] : Buffer.concat(this.#parts);

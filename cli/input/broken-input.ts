@@ -1,6 +1,10 @@
 import { CommandFailure } from '../output/failure.js';
 
-/** The input cannot be read beyond some point. The records before it are valid. */
+/**
+ * Thrown when an input file of a command such as `kvctl import` cannot be read beyond some point,
+ * for example because of a syntax error or a wrong encoding. The records before that point are
+ * valid. The exit code is 1.
+ */
 export class BrokenInput extends CommandFailure {
   constructor(
     message: string,
@@ -10,6 +14,6 @@ export class BrokenInput extends CommandFailure {
   }
 }
 
-/** Follows all advice to repeat an import with other options. */
+/** A warning that is appended to any advice to repeat an import with different options. */
 export const IMPORTING_AGAIN =
   'Importing again overwrites the keys, also those that have changed since.';

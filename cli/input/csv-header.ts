@@ -1,3 +1,5 @@
+// Locates the header row of a CSV file for `kvctl import`, and detects the file's separator.
+
 import { BrokenInput } from './broken-input.js';
 import { printable } from '../output/byte-text.js';
 import { CsvRow } from './csv-row.js';
@@ -7,33 +9,39 @@ export interface CsvHeader {
   /** Whether to trim cells. True if the header has white space around its names. */
   readonly isPadded: boolean;
   readonly columns: readonly string[];
-  /** Fields whose names differ from those of their columns in case or white space. */
+  /**
+   * Required fields that match a column only if case and surrounding white space are ignored, each
+   * with the index of that column.
+   */
   readonly aliases: readonly (readonly [field: string, column: number])[];
 }
 
 export interface CsvOptions {
   /** Fields that the header must have. */
   readonly fields: readonly string[];
-  /** Undefined: the first of {@link SEPARATORS} that gives a header with all fields. */
+  /** By default, the first of {@link SEPARATORS} that yields a header with all required fields. */
   readonly separator: string | undefined;
-  /** Tells people which parts of the file are ignored. */
+  /** Prints a message that tells the user which parts of the file are ignored. */
   readonly note: (text: string) => void;
 }
 
 const SEPARATORS: readonly string[] = [',', ';', '\t', '|'];
-/** The header must be within this many lines. */
+/** The search fails if it has found no header after this many lines. */
 const HEADER_WITHIN = 100;
-/** The header may contain this many line breaks, inside quotes. */
+/** The maximum number of line breaks inside the quoted cells of a header. */
 const MOST_BREAKS = 10;
 
-/** Finds the header: the first line with all required fields. Titles may stand above it. */
+/**
+ * Finds the header, which is the first row that contains all required fields. Earlier lines, such
+ * as titles, are skipped.
+ */
 export class CsvHeaderSearch {
   #separators: readonly string[];
-  /** Whether a line with text was skipped, which people are then told. */
+  /** Whether a non-blank line was skipped. If so, the user is notified. */
   #hasPassed = false;
   /** The line with the most cells. If no header is found, the error shows it. */
   #widest: { readonly line: number; readonly cells: readonly string[] } | undefined;
-  /** The lines so far of a row with an open quote. */
+  /** The text so far of a row whose quoted cell continues on the next line. */
   #open = '';
   #breaks = 0;
 
@@ -41,6 +49,14 @@ export class CsvHeaderSearch {
     this.#separators = options.separator === undefined ? SEPARATORS : [options.separator];
   }
 
+  /**
+   * Examines the next line of the file. Returns:
+   *
+   * - the header, if it ends on this line.
+   * - `open` if a quoted cell continues on the next line.
+   * - `fault` if a quoted cell has spanned too many lines.
+   * - undefined if the line is not the header.
+   */
   take(number: number, text: string, lineBreak: string): CsvHeader | 'open' | 'fault' | undefined {
     // Excel reads the separator from a first line like "sep=;".
     const told = number === 1 ? /^sep=([,;\t|])[,;\t|]*$/i.exec(text)?.[1] : undefined;
@@ -68,7 +84,7 @@ export class CsvHeaderSearch {
     return undefined;
   }
 
-  /** Drops the lines of a row that has not ended. */
+  /** Discards the lines of an incomplete row. */
   giveUp(): void {
     this.#open = '';
     this.#breaks = 0;
@@ -79,6 +95,10 @@ export class CsvHeaderSearch {
     if (this.#widest !== undefined) this.#fail();
   }
 
+  /**
+   * Returns the header that `row` defines, or undefined if it lacks a required field. Throws if its
+   * column names are ambiguous.
+   */
   #headerOf(line: number, text: string, row: CsvRow, separator: string): CsvHeader | undefined {
     const columns = row.cells;
     // Spreadsheets may add separators at the end of a line. They are not columns.

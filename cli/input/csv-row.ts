@@ -1,23 +1,32 @@
 const QUOTE = '"';
 
-/** Parses one row. A quoted cell may span lines, so lines are added until the row ends. */
+/**
+ * Parses one row of a CSV file into cells. A quoted cell may span lines, so the caller adds lines
+ * until the row ends. Within quotes, `""` stands for one quote.
+ */
 export class CsvRow {
   readonly cells: string[] = [];
-  /** Whether there was white space around cells, outside quotes. Set only with `isPadded`. */
+  /**
+   * Whether any cell had white space around it, outside quotes. It is detected only with
+   * `isPadded`.
+   */
   hadPadding = false;
-  /** The text so far of a quoted cell that has not ended. */
+  /** The text so far of the current quoted cell, or undefined outside quotes. */
   #quoted: string | undefined;
 
-  /** `isPadded`: remove white space around cells, unless it is in quotes. */
+  /** If `isPadded` is true, white space around cells is removed, unless it is inside quotes. */
   constructor(
     private readonly separator: string,
     private readonly isPadded: boolean,
   ) {}
 
   /**
-   * Adds a line. A quote opens a quoted cell only at the beginning of a cell: `5" pipe` is plain
-   * text. After the closing quote, the cell must end. Anything else is a fault, because it is
-   * unclear which quote should close the cell.
+   * Parses the next line of the row. Returns `ended` if the row is complete, `open` if a quoted
+   * cell continues on the next line, and `fault` if the row is malformed.
+   *
+   * A quote opens a quoted cell only at the beginning of a cell, so `5" pipe` is plain text. The
+   * cell must end after its closing quote. Otherwise the row is malformed, because it is unclear
+   * which quote should close the cell.
    */
   add(line: string, lineBreak: string): 'open' | 'ended' | 'fault' {
     let at = 0;

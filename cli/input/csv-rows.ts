@@ -4,8 +4,9 @@ import type { TextLine } from './line-cutter.js';
 import type { RecordForm, Taken } from './record-assembler.js';
 
 /**
- * Reads a CSV header, and then rows as objects of strings. Blank rows are skipped, unless their
- * cells are in quotes.
+ * Parses the lines of a CSV file for `kvctl import`. It finds the header first, and then turns each
+ * row into an object that maps column names to strings. Blank rows are skipped, unless their cells
+ * are quoted.
  */
 export class CsvRows implements RecordForm {
   readonly #search: CsvHeaderSearch;
@@ -26,6 +27,7 @@ export class CsvRows implements RecordForm {
       return 'nothing';
     }
     const header = this.#header;
+    // Fast path: a line without quotes can simply be split at the separator.
     if (this.#row === undefined && !text.includes('"')) {
       const cells = text.split(header.separator);
       if (cells.every((cell) => cell.trim() === '')) return 'nothing';
@@ -51,8 +53,8 @@ export class CsvRows implements RecordForm {
 }
 
 /**
- * Prototype of all records. With `Object.prototype`, a column named `__proto__` would set the
- * prototype. Records without any prototype are three times slower.
+ * The prototype of all records. With `Object.prototype`, a column named `__proto__` would set the
+ * record's prototype. Records with a null prototype would be three times slower.
  */
 const NO_MEMBERS = Object.create(null) as object;
 
@@ -66,6 +68,7 @@ function recordOf({ columns, aliases }: CsvHeader, cells: string[]): Taken {
   const record = Object.create(NO_MEMBERS) as Record<string, string>;
   for (let at = 0; at < columns.length; at++) record[columns[at] as string] = cells[at] as string;
   const json = JSON.stringify(record);
+  // Aliases are added after serializing, so that the JSON has only the file's own column names.
   for (const [field, column] of aliases) record[field] = cells[column] as string;
   return { value: record, json };
 }

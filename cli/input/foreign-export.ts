@@ -1,3 +1,5 @@
+// Detects and reads the JSON exports of etcd and Consul, for `kvctl import --from`.
+
 import { latin1Of } from '../../src/core/bytes.js';
 import { ArraySplitter } from './array-splitter.js';
 import { BrokenInput } from './broken-input.js';
@@ -13,23 +15,29 @@ export const FOREIGN_STORES = ['etcd', 'etcd-keys', 'consul'] as const;
  */
 export type ForeignStore = (typeof FOREIGN_STORES)[number];
 
+// etcdctl prints {"header":{...},"kvs":[...],"more":true,"count":N}. The next three patterns match
+// the header, the text up to the array of keys, and the text after that array.
 const ETCD_START = /^\s*\{\s*"header"\s*:\s*\{[^{}[\]]*"revision"[^{}[\]]*\}\s*/;
 const ETCD_KEYS = /^,\s*"kvs"\s*:\s*(?=\[)/;
 const ETCD_TAIL = /^(?:,"more":(?:true|false))?(?:,"count":\d+)?\}$/;
+/** Consul prints [{"key":"...","flags":0,"value":"BASE64"},...]. */
 const CONSUL_START =
   /^\s*\[\s*\{\s*"key"\s*:\s*"(?:[^"\\]|\\.)*"\s*,\s*"flags"\s*:\s*\d+\s*,\s*"value"\s*:\s*"[\w+/]*(?:=*"|$)/;
 
-/** How many keys from etcd are held back until one of them has a value. */
+/** The maximum number of etcd keys that are buffered while waiting for one that has a value. */
 const MOST_HELD = 100_000;
 
-/** The store whose export the input looks like. */
+/** Returns the store whose export format matches the first bytes of the input, if any. */
 export function foreignStoreOf(start: Uint8Array): ForeignStore | undefined {
   const text = latin1Of(start);
   if (ETCD_START.test(text)) return 'etcd';
   return CONSUL_START.test(text) ? 'consul' : undefined;
 }
 
-/** Converts the export of another store to entries like those of `kvctl export`. */
+/**
+ * Converts the export of another store to entries in the format of `kvctl export`. `note` prints a
+ * warning for the user.
+ */
 export async function* readForeign(
   store: ForeignStore,
   { start, chunks, isDecoded }: TextInput,
@@ -62,9 +70,9 @@ export async function* readForeign(
   if (before === undefined) return;
   const splitter = new ArraySplitter({ isDecoded, tail: ETCD_TAIL });
   let hasValue = store === 'etcd-keys';
-  // etcdctl omits empty values, and with --keys-only all values. Storing empty values in their
-  // place would lose data. So the import waits for a first value, and is refused if there is none
-  // among very many keys.
+  // etcdctl omits empty values, and with --keys-only it omits all values. Importing the latter as
+  // empty values would lose data. Records are therefore buffered until one has a value, and the
+  // import is rejected if the input ends or the buffer fills first.
   let held: InputRecord[] = [];
   const keys = withoutFirst(header.length + before.length, chunks);
   for await (const records of readArray(keys, splitter)) {
@@ -96,6 +104,7 @@ function someHave(records: readonly InputRecord[], name: string): boolean {
   return records.some((record) => 'value' in record && (Object(record.value) as Fields)[name]);
 }
 
+/** Converts one element of etcd's `kvs` array, whose key and value are in base64. */
 function etcdRecord(record: InputRecord): InputRecord {
   if ('problem' in record) return record;
   const { key, value = '', lease = 0 } = Object(record.value) as Fields;

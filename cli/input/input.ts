@@ -1,3 +1,5 @@
+// Opens and reads the input of a kvctl command, which is either a file or standard input.
+
 import {
   createReadStream,
   fstatSync,
@@ -22,9 +24,9 @@ export interface Input {
 const CHUNK_BYTES = 256 * 1024;
 
 /**
- * Opens the file at `path`, or standard input when `path` is `-` or undefined. Without a path and
- * without a pipe, the command would silently wait for somebody to type: that is refused with the
- * message `missing`.
+ * Opens the file at `path`, or standard input if `path` is `-` or undefined. If there is no path
+ * and standard input is a terminal, it throws a usage error with `missingInputMessage`, because the
+ * command would otherwise wait silently for typed input.
  */
 export function openInput(path: string | undefined, missing: string): Input {
   if (path === undefined && process.stdin.isTTY) throw usageError(missing);
@@ -40,7 +42,10 @@ export function openInput(path: string | undefined, missing: string): Input {
   };
 }
 
-/** Reads the whole input. Refuses more than `maxBytes`, which no node would store. */
+/**
+ * Reads the entire input as one value. Throws if it exceeds `maxBytes`, since no node would store
+ * it.
+ */
 export async function readWhole(input: Input, maxBytes: number): Promise<Uint8Array> {
   const parts: Buffer[] = [];
   let bytes = 0;
@@ -57,6 +62,7 @@ export async function readWhole(input: Input, maxBytes: number): Promise<Uint8Ar
   return Buffer.concat(parts);
 }
 
+/** Yields `chunks` without their first `bytes` bytes. */
 export async function* withoutFirst(
   bytes: number,
   chunks: AsyncIterable<Uint8Array>,
@@ -69,32 +75,37 @@ export async function* withoutFirst(
 }
 
 /**
- * Reads a value that was piped in for this command alone, as in `date | kvctl put now`.
+ * Reads a value that was piped to this command only, as in `date | kvctl put now`. Returns
+ * undefined if standard input is empty, or if another process has already read from it.
  *
- * In `while read key; do kvctl put "$key"; done < list`, standard input is the rest of the list,
- * which must not be stored as a value. So an input that something else has read from gives
- * undefined, as an empty one does.
+ * The second case matters in `while read key; do kvctl put "$key"; done < list`, where standard
+ * input holds the rest of the list, which must not be stored as a value.
  */
 export async function readPiped(maxBytes: number): Promise<Uint8Array | undefined> {
   const stats = fstatSync(0);
-  // A terminal, or /dev/null, which Node.js also opens in place of a closed standard input.
+  // Standard input is a terminal or /dev/null. Node.js also opens /dev/null in place of a closed
+  // standard input.
   if (stats.isCharacterDevice()) return undefined;
   if (unlessFails(stats.isFile() ? isPartlyRead : isReadByShell)) return undefined;
   const value = await readWhole(openInput('-', ''), maxBytes);
   return value.length === 0 ? undefined : value;
 }
 
-/** Whether another process has read from the file before us. Throws unless on Linux. */
+/**
+ * Whether another process has already read from the file on standard input, so that its offset is
+ * not 0. Throws on systems other than Linux.
+ */
 function isPartlyRead(): boolean {
   return !/^pos:\s*0$/m.test(readFileSync('/proc/self/fdinfo/0', 'utf8'));
 }
 
 /**
- * Whether the shell that started us has read from the same pipe, as the loop in
- * `cat list | while read key` does. Throws unless on Linux.
+ * Whether the parent shell has read from the pipe on standard input, as the loop in `cat list |
+ * while read key` does. Throws on systems other than Linux.
  *
- * For such a loop the shell forks. The fork has the same command line as its parent, and it has
- * read nothing but the pipe. So if it has read any bytes, they came from there.
+ * The shell forks a subshell for such a loop. The subshell has the same command line as its parent,
+ * and reads nothing but the pipe. If it has read any bytes (`rchar`), they therefore came from the
+ * pipe.
  */
 function isReadByShell(): boolean {
   const shell = `/proc/${process.ppid}`;

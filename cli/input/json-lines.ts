@@ -1,23 +1,34 @@
+// Parses JSON Lines input, and its multi-line variants, for commands such as `kvctl import`.
+
 import { compactJson, JSON_TOKEN, parseJson } from './json-text.js';
 import type { TextLine } from './line-cutter.js';
 import type { RecordForm, Taken } from './record-assembler.js';
 
 /**
- * Deepest nesting of a value that spans lines. Deeper nesting means that many lines were cut off,
- * and each would start a search for its end through the rest of the file.
+ * The maximum nesting depth of a value that spans lines. Deeper nesting suggests many truncated
+ * lines, each of which would otherwise start a search for its end through the rest of the file.
  */
 const DEEPEST = 100;
 
 /**
- * Reads JSON values that follow each other: one per line, several on a line, or one on several
- * lines, as `jq` prints them.
+ * Parses consecutive JSON values: one per line, several on a line, or one across several lines, as
+ * `jq` prints them.
+ *
+ * Each line is first parsed as a complete value. If that fails and the line begins with a bracket,
+ * its tokens and those of the following lines are scanned until the brackets balance.
  */
 export class JsonLines implements RecordForm {
-  /** The lines so far of a value that has not ended. */
+  /** The text so far of an incomplete value. */
   #text = '';
   #depth = 0;
-  /** A value inside an object or array has just ended: a comma, colon or bracket must follow. */
+  /**
+   * A value inside an object or array has just ended, so a comma, colon or closing bracket must
+   * follow.
+   */
   #hasValue = false;
+  /**
+   * The parse error of the value's first line. It is reported if the value turns out to be invalid.
+   */
   #problem = '';
 
   take({ text: line }: TextLine): Taken {
@@ -37,6 +48,7 @@ export class JsonLines implements RecordForm {
     return this.#problem;
   }
 
+  /** Adds a line to the current value, and returns the value if it ends on this line. */
   #goOn(line: string): Taken {
     const end = this.#endIn(line);
     if (end === 'fault') return { fault: this.giveUp() };
@@ -54,8 +66,9 @@ export class JsonLines implements RecordForm {
   }
 
   /**
-   * Where the value ends in `line`, or undefined. Reports a fault as soon as the text cannot be
-   * JSON, because otherwise a broken value would take in all lines after it.
+   * Returns the offset in `line` at which the value ends, or undefined if it continues. Returns
+   * `fault` as soon as the text cannot be JSON, because a malformed value would otherwise consume
+   * all the lines after it.
    */
   #endIn(line: string): number | 'fault' | undefined {
     for (const { 0: token, index } of line.matchAll(JSON_TOKEN)) {

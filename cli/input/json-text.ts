@@ -1,6 +1,9 @@
+// Helpers that operate on JSON as text. JSON.parse rounds numbers to about 16 digits, so `kvctl
+// import` and `kvctl export` work on the original text wherever numbers must stay exact.
+
 /**
- * Matches one JSON token: a string, a bracket, comma or colon, or a number or word. A lone quote is
- * a string that does not end.
+ * Matches one JSON token: a string, a bracket, a comma, a colon, a number or a literal such as
+ * `true`. A lone quote marks an unterminated string.
  */
 export const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:"]|[^\s{}[\],:"]+/g;
 
@@ -8,8 +11,8 @@ const QUOTE = 0x22;
 const BACKSLASH = 0x5c;
 
 /**
- * Removes white space between tokens, and changes nothing else. Parsing and printing would lose
- * digits of long numbers. `text` must be valid JSON.
+ * Removes the white space between tokens, and changes nothing else. Parsing and serializing again
+ * would lose digits of long numbers. `text` must be valid JSON.
  */
 export function compactJson(text: string): string {
   let kept = '';
@@ -36,21 +39,24 @@ export function parseJson(text: string): Parsed {
   try {
     return { ok: true, value: JSON.parse(text) as unknown };
   } catch (error) {
-    // The message of V8 quotes the text with its line breaks. Only its first line is kept.
+    // V8's message quotes the input, including its line breaks, so keep only the first line.
     const [reason = ''] = (error as Error).message.split('\n', 1);
     return { ok: false, reason: `is not JSON: ${reason}` };
   }
 }
 
 /**
- * The text of a field in compact JSON, with all digits of numbers, of which JSON.parse keeps about
- * 16. Finds the same field as {@link fieldOf} in the parsed record.
+ * Returns the source text of the field at `path` in compact JSON, which preserves all digits of
+ * numbers. It finds the same field that `fieldOf` finds in the parsed record.
  */
 export function fieldText(json: string, path: readonly string[]): string | undefined {
   return atPath(json, path, (text, name) => memberTexts(text).get(name));
 }
 
-/** Follows `path` by `memberOf`. A member whose name itself contains the dots is found first. */
+/**
+ * Returns the value at `path`, using `getMember` for each step. A member whose name is the whole
+ * dotted path, such as "a.b", takes precedence over nested members.
+ */
 export function atPath<T>(
   root: T,
   path: readonly string[],
@@ -63,12 +69,16 @@ export function atPath<T>(
   return value;
 }
 
-/** The texts of the members of a JSON object. Empty for any other value. */
+/**
+ * Maps each member name of a JSON object to the source text of its value. The map is empty if
+ * `json` is not an object.
+ */
 export function memberTexts(json: string): Map<string, string> {
   const members = new Map<string, string>();
   if (!json.startsWith('{')) return members;
   let depth = 0;
   let name = '';
+  // The offset at which the current member's value starts, or 0 while its name is being read.
   let from = 0;
   for (const { 0: token, index } of json.matchAll(JSON_TOKEN)) {
     if (token === '}' || token === ']') depth--;
@@ -85,17 +95,18 @@ export function memberTexts(json: string): Map<string, string> {
 }
 
 /**
- * Whether the text may contain a number of which JSON.parse loses digits. It may also be true for
- * text without such a number, and is fast.
+ * A fast check of whether the text may contain a number that JSON.parse would round. It can return
+ * false positives.
  */
 export function mayLoseDigits(json: string): boolean {
   return /\d[\d.]{15}|\d[eE][-+\d]/.test(json);
 }
 
 /**
- * A number as part of a key. 1, 1.0 and 1e0 must give the same key, so the number is used as
- * JavaScript prints it. If that would lose digits, two records could share a key, so the number is
- * then used as it was written.
+ * Formats a number for use in a key. `written` is the source text of `value`.
+ *
+ * 1, 1.0 and 1e0 must give the same key, so the result is normally JavaScript's form of the number.
+ * If that form loses digits, two records could share a key, so the source text is used instead.
  */
 export function numberText(value: number, written: string): string {
   const printed = JSON.stringify(value);
@@ -103,8 +114,8 @@ export function numberText(value: number, written: string): string {
 }
 
 /**
- * A normal form that is equal for all texts of the same number: its digits without zeros at either
- * end, and a power of ten.
+ * Returns a canonical form that is equal for all spellings of a number: its digits without leading
+ * or trailing zeros, and a power of ten. For example, 1.50 becomes 15e-1.
  */
 function decimalOf(number: string): string {
   const match = /^(-?)(\d+)(?:\.(\d+))?(?:[eE]([-+]?\d+))?$/.exec(number);

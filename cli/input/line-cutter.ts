@@ -1,3 +1,6 @@
+// Splits the input of commands such as `kvctl import` into lines, for the CSV and JSON Lines
+// parsers.
+
 import { BoundedText, MAX_RECORD_BYTES, type TakenText } from './bounded-text.js';
 
 export interface TextLine extends TakenText {
@@ -5,17 +8,18 @@ export interface TextLine extends TakenText {
   readonly number: number;
   /** Offset of the next line in the input, in bytes. */
   readonly endByte: number;
-  /** CR, LF, CR and LF, or empty at the end of the input. */
+  /** The line's terminator: LF, CR or CRLF. It is empty if the input ends without one. */
   readonly lineBreak: string;
 }
 
 const LF = 0x0a;
 const CR = 0x0d;
 
-/** Cuts a stream of bytes into lines, which may span chunks. Keeps at most one line in memory. */
+/** Splits a stream of bytes into lines, which may span chunks. It buffers at most one line. */
 export class LineCutter {
   readonly #line: BoundedText;
   #number = 1;
+  /** The offset of the current chunk in the input, in bytes. */
   #byte = 0;
   /** The last chunk ended with CR. An LF at the start of the next chunk belongs to it. */
   #endsInCr = false;
@@ -24,6 +28,7 @@ export class LineCutter {
     this.#line = new BoundedText(maxBytes);
   }
 
+  /** Consumes the next chunk of the input, and returns the lines that end in it. */
   push(chunk: Uint8Array): TextLine[] {
     const lines: TextLine[] = [];
     if (chunk.length === 0) return lines;
@@ -33,8 +38,8 @@ export class LineCutter {
       lines.push(this.#cut(this.#byte + from, from === 1 ? '\r\n' : '\r'));
       this.#endsInCr = false;
     }
-    // Each search runs only once the last match is passed. So a chunk without CR is searched for it
-    // once, and not once per line.
+    // The positions of the next LF and CR are cached, and each is searched for again only after it
+    // has been passed. A chunk without any CR is thus scanned for it once, not once per line.
     let lf = chunk.indexOf(LF, from);
     let cr = chunk.indexOf(CR, from);
     while (lf !== -1 || cr !== -1) {
@@ -57,7 +62,7 @@ export class LineCutter {
     return lines;
   }
 
-  /** The last line, if it has no line break. */
+  /** Call this at the end of the input. Returns the last line, if it is still buffered. */
   end(): TextLine[] {
     if (this.#endsInCr) return [this.#cut(this.#byte, '\r')];
     return this.#line.isEmpty ? [] : [this.#cut(this.#byte, '')];

@@ -1,14 +1,22 @@
+// Turns the lines of an input file into records, for commands such as `kvctl import`. Here, a
+// record is one CSV row or one JSON value. A format-specific parser handles the syntax, and this
+// module handles recovery from malformed records.
+
 import type { TextLine } from './line-cutter.js';
 
 /** Where a record is in the input. */
 export interface RecordPlace {
   /** The line on which the record begins, from 1. */
   readonly line: number;
-  /** Offset of its end, in bytes. */
+  /** The offset of the record's end, in bytes. */
   readonly endByte: number;
 }
 
-/** A record, also as compact JSON with all digits of its numbers; or a text with its problem. */
+/**
+ * A valid record, or the text of an invalid one with the reason why it was rejected. `json` is the
+ * record as compact JSON, with all digits of its numbers. `isLeased` marks a key from an etcd
+ * export that was attached to a lease.
+ */
 export type InputRecord = RecordPlace &
   (
     | { readonly value: unknown; readonly json: string; readonly isLeased?: boolean }
@@ -17,43 +25,50 @@ export type InputRecord = RecordPlace &
 
 export type RecordBatches = AsyncIterable<readonly InputRecord[]>;
 
+/** The result of passing one line to a {@link LineRecordParser}. */
 export type Taken =
-  /** The line has no record. */
+  /** The line contains no record. */
   | 'nothing'
   /** The record continues on the next line. */
   | 'open'
-  /** The record ends here. `rest` must be read as a line of its own. */
+  /**
+   * The record ends on this line. `rest` is the text after it, which must be parsed as a separate
+   * line.
+   */
   | { readonly value: unknown; readonly json: string; readonly rest?: string }
-  /** The record ends here, and is invalid as a whole. */
+  /** The record ends on this line, and all of its lines are rejected. */
   | { readonly problem: string }
-  /** The first line of the record is invalid. The lines after it may be records of their own. */
+  /** Only the record's first line is rejected. The lines after it may be separate records. */
   | { readonly fault: string };
 
 /**
- * Largest size of a record that spans lines, which are kept until it ends. It is more than twice
- * the largest value that a node can store, because quotes may double the size of a CSV record.
+ * The maximum size of a multi-line record, whose lines are buffered until it ends. This is more
+ * than twice the largest value that a node can store, because escaped quotes can double the size of
+ * a CSV record.
  */
 const MAX_OPEN_BYTES = 4.5 * 1024 * 1024;
 
-/** A format whose records are made of lines. */
+/** A stateful parser for a line-based format: CSV or JSON Lines. */
 export interface RecordForm {
   take(line: TextLine): Taken;
-  /** Drops the record that has not ended, and returns what is wrong with it. */
+  /** Discards the incomplete record, and returns a description of what is wrong with it. */
   giveUp(): string;
+  /** Called at the end of the input. */
   end?(): void;
 }
 
 /**
  * Assembles records from lines. Most records are one line, and some span several.
  *
- * A quote or bracket that is never closed would take all following lines into one record, and all
- * of them would be lost. So a record is given up at its first fault, at the end of the input, or
- * when it is too long. Then only its first line is rejected, and the others are read again.
+ * An unclosed quote or bracket would pull all following lines into one record, and all of them
+ * would be lost. An incomplete record is therefore abandoned at its first syntax error, at the end
+ * of the input, or when it grows too long. Only its first line is rejected, and the other lines are
+ * parsed again.
  */
 export class RecordAssembler {
-  /** The lines so far of a record that has not ended. */
+  /** The lines so far of an incomplete record. */
   #open: TextLine[] = [];
-  /** Lines to read again before any other, in reverse order. */
+  /** A stack of lines to parse again before any new line. */
   readonly #again: TextLine[] = [];
 
   constructor(
@@ -116,6 +131,7 @@ export class RecordAssembler {
     if (this.#open.length > 0) this.#open = [];
   }
 
+  /** Rejects the first pending line, and schedules the other pending lines to be parsed again. */
   #reject(problem: string, records: InputRecord[]): void {
     const [first, ...others] = this.#open as [TextLine, ...TextLine[]];
     records.push({ line: first.number, endByte: first.endByte, problem, text: first.text });

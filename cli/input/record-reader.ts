@@ -1,3 +1,6 @@
+// Detects the format of an input file, and streams its records (JSON values or CSV rows) in
+// batches. Commands such as `kvctl import` use these readers through `record-source.ts`.
+
 import { NOT_UTF8 } from './bounded-text.js';
 import { BrokenInput } from './broken-input.js';
 import { CsvRows } from './csv-rows.js';
@@ -10,8 +13,8 @@ import type { ArraySplitter, RawRecord } from './array-splitter.js';
 
 export const RECORD_FORMATS = ['jsonl', 'json', 'csv'] as const;
 /**
- * `jsonl`: JSON values that follow each other. `json`: one array of values. `csv`: a header and
- * rows, which become objects of strings.
+ * `jsonl` is a sequence of JSON values, and `json` is a single array of values. `csv` is a header
+ * followed by rows, which become objects of strings.
  */
 export type RecordFormat = (typeof RECORD_FORMATS)[number];
 
@@ -20,8 +23,8 @@ export function extensionOf(fileName = ''): string | undefined {
 }
 
 /**
- * Detects the format from the extension, or else from the first character that is not blank: `[`
- * begins an array, `{` a JSON value, and anything else CSV.
+ * Detects the format from the file extension, or else from the first non-blank character of
+ * `start`, the beginning of the file: `[` begins an array, `{` a JSON value, and anything else CSV.
  */
 export function detectFormat(fileName: string, start: Uint8Array): RecordFormat {
   const extension = extensionOf(fileName);
@@ -29,7 +32,8 @@ export function detectFormat(fileName: string, start: Uint8Array): RecordFormat 
   const text = Buffer.from(start).toString('utf8').trim();
   const isArray = text.startsWith('[');
   if (extension === 'jsonl' || extension === 'ndjson') {
-    // In such a file an array on one line is a record. If it spans lines, it is the whole file.
+    // In such a file, an array that fits on the first line is a record. An array that spans lines
+    // is the whole file.
     const lineEnd = text.search(/[\r\n]/);
     return isArray && lineEnd !== -1 && !parseJson(text.slice(0, lineEnd)).ok ? 'json' : 'jsonl';
   }
@@ -38,8 +42,8 @@ export function detectFormat(fileName: string, start: Uint8Array): RecordFormat 
 }
 
 /**
- * Reads the elements of a JSON array in UTF-8. At a syntax error between elements, it returns those
- * before it and then throws {@link BrokenInput}.
+ * Reads the elements of a JSON array in UTF-8. At a syntax error between elements, it yields the
+ * preceding elements and then throws {@link UnreadableInputError}.
  */
 export async function* readArray(
   chunks: AsyncIterable<Uint8Array>,
@@ -49,7 +53,7 @@ export async function* readArray(
   splitter.end();
 }
 
-/** Reads JSON values in UTF-8 that follow each other. */
+/** Reads a sequence of JSON values in UTF-8. */
 export async function* readJsonLines(chunks: AsyncIterable<Uint8Array>): RecordBatches {
   const records = new RecordAssembler(new JsonLines());
   for await (const lines of linesOf(chunks)) yield records.push(lines);
@@ -57,9 +61,9 @@ export async function* readJsonLines(chunks: AsyncIterable<Uint8Array>): RecordB
 }
 
 /**
- * Reads the rows of a CSV file in UTF-8. A CSV file does not say how it is encoded. So if one line
- * is not UTF-8, probably no line is, and {@link BrokenInput} is thrown. If `isUtf8` is true, only
- * that line is rejected.
+ * Reads the rows of a CSV file in UTF-8. CSV files do not declare their encoding, so one line of
+ * invalid UTF-8 suggests that the whole file has another encoding, and {@link UnreadableInputError}
+ * is thrown. If `isUtf8` says that the encoding is known, only the invalid line is rejected.
  */
 export async function* readCsv(
   chunks: AsyncIterable<Uint8Array>,
@@ -73,7 +77,10 @@ export async function* readCsv(
   yield records.end();
 }
 
-/** Reads the whole text. Throws {@link BrokenInput} at the first line that is not UTF-8. */
+/**
+ * Scans the entire input, and throws {@link UnreadableInputError} at the first line that is not
+ * UTF-8.
+ */
 export async function checkUtf8(chunks: AsyncIterable<Uint8Array>): Promise<void> {
   for await (const lines of linesOf(chunks)) refuseOtherEncodings(lines);
 }

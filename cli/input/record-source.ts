@@ -1,3 +1,7 @@
+// Opens an input file as a stream of records (JSON values or CSV rows), choosing the reader from
+// the command's options and the file's first bytes. `kvctl import` and `kvctl batch` read their
+// input through this module.
+
 import { createReadStream } from 'node:fs';
 import { ArraySplitter } from './array-splitter.js';
 import { BrokenInput } from './broken-input.js';
@@ -14,13 +18,16 @@ import {
 import { openText, type TextInput } from './text-encoding.js';
 import type { RecordBatches } from './record-assembler.js';
 
-/** How to read a file. What is undefined is detected from the beginning of the file. */
+/**
+ * How to read a file. An undefined format, encoding or separator is detected from the beginning of
+ * the file.
+ */
 export interface SourceOptions {
   readonly format: RecordFormat | undefined;
-  /** Name of the encoding in `TextDecoder`. */
+  /** The name of the encoding, as `TextDecoder` accepts it. */
   readonly encoding: string | undefined;
   readonly separator: string | undefined;
-  /** The other store that has exported the file. Undefined: none. */
+  /** The store (etcd or Consul) that exported the file, if any. */
   readonly from: ForeignStore | undefined;
   /** Fields that a CSV header must have. */
   readonly fields: readonly string[];
@@ -28,16 +35,21 @@ export interface SourceOptions {
 
 export interface RecordSource {
   readonly batches: RecordBatches;
-  /** Whether `endByte` of records is an offset in the file. False if the file had to be decoded. */
+  /**
+   * Whether each record's `endByte` is an offset in the file. False if the file was converted from
+   * another encoding.
+   */
   readonly hasPlaces: boolean;
 }
 
 /**
- * Reads the beginning of `input`, and decides how to read the rest.
+ * Reads the beginning of `input`, and decides how to read the rest. `note` prints a message for the
+ * user.
  *
- * A wrong encoding makes all records doubtful. So a file is checked as a whole before its first
- * record, and refused with {@link BrokenInput}. Standard input cannot be read twice: there, the
- * error comes when the first wrong line is reached.
+ * A wrong encoding could corrupt any record. A CSV file of unknown encoding is therefore checked
+ * completely before its first record is returned, and rejected with {@link UnreadableInputError} if
+ * it is not UTF-8. Standard input cannot be read twice, so it fails only when the first invalid
+ * line is reached.
  */
 export async function openRecords(
   input: Input,
@@ -58,18 +70,23 @@ export async function openRecords(
   return source(readCsv(chunks, { fields, separator, isUtf8, note }));
 }
 
-/** Reads JSON values, from one array or one after the other. */
+/** Reads JSON values, either as the elements of one array or as a sequence. */
 export function readJson({ start, chunks, isDecoded }: TextInput, isArray: boolean): RecordBatches {
   if (isArray) return readArray(chunks, new ArraySplitter({ isDecoded }));
-  // Values without line breaks between them would be one line, which may be too long to keep.
+  // Values with no line breaks between them form a single line, which may be too long to buffer.
+  // Such input is split by counting brackets instead.
   const isOneLine = start.length >= LONG_LINE && !/[\r\n]/.test(Buffer.from(start).toString());
   return isOneLine
     ? readArray(chunks, new ArraySplitter({ isDecoded, isBare: true }))
     : readJsonLines(chunks);
 }
 
+/**
+ * Input that has no line break within at least this many leading bytes is treated as a single line.
+ */
 const LONG_LINE = 32 * 1024;
 
+/** Throws if the input looks like an etcd or Consul export, which needs `--from` to be decoded. */
 function refuseForeign(start: Uint8Array): void {
   const store = foreignStoreOf(start);
   if (store === undefined) return;

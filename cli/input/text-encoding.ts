@@ -1,3 +1,6 @@
+// Detects the text encoding of the files that kvctl reads, converts them to UTF-8, and rejects
+// binary files with advice on how to proceed.
+
 import { isUtf8 } from 'node:buffer';
 import { latin1Of } from '../../src/core/bytes.js';
 import { BrokenInput } from './broken-input.js';
@@ -6,7 +9,10 @@ import { unlessFails } from '../process/system.js';
 /** The text of an input, converted to UTF-8. */
 export interface TextInput {
   readonly chunks: AsyncIterable<Uint8Array>;
-  /** The beginning of `chunks`, which contain it too. Empty only if the input is. */
+  /**
+   * The first bytes of the text, for format detection. `chunks` also yields them. Empty only if the
+   * input is empty.
+   */
   readonly start: Uint8Array;
   /** Whether the input was converted. Offsets in `chunks` then differ from those in the input. */
   readonly isDecoded: boolean;
@@ -16,9 +22,9 @@ export interface TextInput {
 const FEWEST_BYTES = 4;
 
 /**
- * Converts the input to UTF-8 from `encoding`. If that is undefined, UTF-16 is detected by its byte
- * order mark or its zero bytes, and everything else counts as UTF-8, which the caller must check.
- * Throws {@link BrokenInput} for archives and other binary files.
+ * Converts the input from `encoding` to UTF-8. If `encoding` is undefined, UTF-16 is detected by
+ * its byte order mark or its zero bytes. Anything else is assumed to be UTF-8, which the caller
+ * must validate. Throws {@link UnreadableInputError} for archives and other binary files.
  */
 export async function openText(
   chunks: AsyncIterable<Uint8Array>,
@@ -34,7 +40,9 @@ export async function openText(
   return { ...(await peek(decoded(input.chunks, known), 1)), isDecoded: true };
 }
 
-/** Decodes a whole file in UTF-8 or UTF-16. Throws {@link BrokenInput} for anything else. */
+/**
+ * Decodes an entire file in UTF-8 or UTF-16. Throws {@link UnreadableInputError} for anything else.
+ */
 export function decodeFile(bytes: Uint8Array): string {
   const encoding = encodingOf(bytes);
   try {
@@ -47,7 +55,7 @@ export function decodeFile(bytes: Uint8Array): string {
   }
 }
 
-/** The standard name of an encoding. Undefined if `TextDecoder` does not know it. */
+/** Returns the standard name of an encoding, or undefined if `TextDecoder` does not support it. */
 export function encodingName(label: string): string | undefined {
   return unlessFails(() => new TextDecoder(label).encoding);
 }
@@ -55,7 +63,8 @@ export function encodingName(label: string): string | undefined {
 function encodingOf(start: Uint8Array): 'utf-8' | 'utf-16le' | 'utf-16be' {
   if (start[0] === 0xff && start[1] === 0xfe) return 'utf-16le';
   if (start[0] === 0xfe && start[1] === 0xff) return 'utf-16be';
-  // In UTF-16, each ASCII character has a zero byte. Its side tells the byte order.
+  // There is no byte order mark. In UTF-16, each ASCII character has a zero byte, which comes
+  // second in little-endian order and first in big-endian order. Check the first line feed for it.
   const lineFeed = start.indexOf(LF);
   const line = lineFeed === -1 ? start : start.subarray(0, lineFeed);
   if (!line.some((byte) => byte < FIRST_IN_TEXT)) return 'utf-8';
@@ -63,6 +72,8 @@ function encodingOf(start: Uint8Array): 'utf-8' | 'utf-16le' | 'utf-16be' {
     if (lineFeed % 2 === 0 && start[lineFeed + 1] === 0) return 'utf-16le';
     return lineFeed % 2 === 1 && start[lineFeed - 1] === 0 ? 'utf-16be' : 'utf-8';
   }
+  // There is no line feed. Assume UTF-16 if all zero bytes are at odd offsets, or all at even ones,
+  // and they make up at least a quarter of the bytes.
   const zerosAt = (side: number) => line.filter((byte, at) => byte === 0 && at % 2 === side).length;
   const [even, odd] = [zerosAt(0), zerosAt(1)];
   if (even === 0 && odd * 4 >= line.length) return 'utf-16le';
@@ -70,7 +81,7 @@ function encodingOf(start: Uint8Array): 'utf-8' | 'utf-16le' | 'utf-16be' {
 }
 
 const LF = 0x0a;
-/** A tab. Lower bytes do not occur in UTF-8 text, but are common in UTF-16. */
+/** The tab character. Lower bytes do not occur in UTF-8 text, but are common in UTF-16. */
 const FIRST_IN_TEXT = 0x09;
 
 function refuseArchive(start: Uint8Array): void {
@@ -88,7 +99,10 @@ function refuseArchive(start: Uint8Array): void {
   }
 }
 
-/** Refuses a NUL in the first line. On later lines, an exported value may contain one. */
+/**
+ * Throws if the input contains a NUL byte and its first line is not plain UTF-8 text. A NUL on a
+ * later line is not enough, because an exported value may contain one.
+ */
 function refuseBinary(start: Uint8Array): void {
   if (!start.includes(0)) return;
   const lineFeed = start.indexOf(LF);
@@ -101,6 +115,9 @@ function refuseBinary(start: Uint8Array): void {
   }
 }
 
+/**
+ * Yields `chunks` converted from `encoding` to UTF-8. It counts lines only for the error message.
+ */
 async function* decoded(
   chunks: AsyncIterable<Uint8Array>,
   encoding: string,
@@ -127,8 +144,9 @@ async function* decoded(
 }
 
 /**
- * Some releases of Node.js 20 to 24 decode windows-1252 as ISO 8859-1, where 0x80 to 0x9f are
- * control characters. Here they are what Windows means: the euro sign, quotation marks, dashes.
+ * Decodes windows-1252. Some releases of Node.js 20 to 24 decode it as ISO 8859-1, in which 0x80 to
+ * 0x9f are control characters. This function maps those bytes to their Windows characters, such as
+ * the euro sign, quotation marks and dashes.
  */
 function windows1252(bytes: Uint8Array): string {
   return latin1Of(bytes).replaceAll(/[\u0080-\u009f]/g, (control) =>
@@ -138,7 +156,10 @@ function windows1252(bytes: Uint8Array): string {
 
 const FROM_0X80 = '€\u0081‚ƒ„…†‡ˆ‰Š‹Œ\u008dŽ\u008f\u0090‘’“”•–—˜™š›œ\u009džŸ';
 
-/** Reads at least `atLeast` bytes, if there are as many. The returned chunks start with them. */
+/**
+ * Reads ahead until it has `minBytes` bytes or the input ends, and returns them as `start`. The
+ * returned `chunks` still yield the entire input.
+ */
 async function peek(
   chunks: AsyncIterable<Uint8Array>,
   atLeast: number,

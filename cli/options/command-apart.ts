@@ -1,15 +1,17 @@
 import type { Command, Option } from 'commander';
 
-/** Commands of kvctl that run another command. */
+/** The kvctl commands that run a child command while they hold a lock or leadership. */
 const RUNNERS: ReadonlySet<string> = new Set(['lock', 'elect']);
 
 /**
- * Inserts a missing `--` before the command in `kvctl lock NAME COMMAND...`. Without it, commander
- * would take options of the command for options of kvctl. People expect the rule of env and nohup:
- * all that follows the command's name belongs to the command. `args` is the whole command line.
+ * Inserts a missing `--` before the child command in `kvctl lock NAME COMMAND...` and `kvctl
+ * elect`, before the command line is parsed. Without it, commander would treat the child's options
+ * as options of kvctl. Users expect the rule of env and nohup: everything after the child command's
+ * name belongs to the child. `args` holds all arguments of kvctl.
  */
 export function withCommandApart(program: Command, args: readonly string[]): readonly string[] {
   let runner: Command | undefined;
+  // Whether the NAME argument has been seen. The next positional argument starts the child command.
   let isNamed = false;
   for (let at = 0; at < args.length; at++) {
     const word = args[at] as string;

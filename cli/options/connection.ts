@@ -3,7 +3,11 @@ import type { Kv } from '../../src/index.js';
 import { note } from '../output/output.js';
 import type { Settings } from './settings.js';
 
-/** Connects with the global options, runs `use`, and closes the connection. Values are bytes. */
+/**
+ * Connects a kvctl command to the cluster through the SDK, using the global options. Runs `use`
+ * with a client whose values are raw bytes, and then closes the connection. At the end, it also
+ * warns about endpoints that could not be used, and prints the trace under `kvctl trace`.
+ */
 export async function withKv<T>(
   settings: Settings,
   use: (kv: Kv<Uint8Array>) => Promise<T>,
@@ -12,7 +16,8 @@ export async function withKv<T>(
   if (zone === undefined && consistency?.startsWith('LOCAL_') === true) {
     throw new KvError('INVALID_ARGUMENT', `zone: --consistency ${consistency} needs --zone`);
   }
-  // Loaded late, so that commands without a cluster (help, completion) do not wait for gRPC.
+  // The SDK is imported lazily, so that commands that need no cluster (help, completion) do not pay
+  // for loading gRPC.
   const { bytesCodec, connect } = await import('../../src/index.js');
   const kv = await connect({
     endpoints,

@@ -1,10 +1,13 @@
+// Rejects a URL that is given where a kvctl command expects a local path, and suggests a pipe
+// instead where the command supports one.
+
 import type { Command } from 'commander';
 import { refuseUrl } from '../../src/node/paths.js';
 
-/** An argument or option takes a path if its help calls the value one of these. */
+/** Matches the placeholders, such as `<file>`, that mark an argument or option as taking a path. */
 const PLACEHOLDER = /(?:^|[<[])(?:file|folder|path)(?:$|[>\]])/i;
 
-/** For the commands that can use a pipe in place of their file. */
+/** An example for each command that can use a pipe instead of a file, by command name. */
 const WITH_PIPE: Readonly<Record<string, string>> = {
   backup: 'kvctl backup - | aws s3 cp - URL',
   export: 'kvctl export - | aws s3 cp - URL',
@@ -16,7 +19,10 @@ const WITH_PIPE: Readonly<Record<string, string>> = {
   put: 'curl -f URL | kvctl put KEY -',
 };
 
-/** A `preAction` hook, so that no command can forget the check. */
+/**
+ * Throws if any path argument or option of `command` is a URL. It runs as commander's `preAction`
+ * hook, so that no command can omit the check.
+ */
 export function refuseUrlsAsPaths(_program: Command, command: Command): void {
   const pipe = WITH_PIPE[command.name()];
   const advice = pipe && `Give a path on this machine, or use a pipe: \`${pipe}\`.`;

@@ -1,3 +1,7 @@
+// Defines kvctl's global options and resolves them into `Settings`. Also holds the options and
+// argument parsers that several commands share. The `...Argument` functions convert the text of an
+// argument, and throw if it is invalid.
+
 import { InvalidArgumentError, Option, type Command } from 'commander';
 import { CONSISTENCY_LEVELS, type Consistency } from '../../src/core/quorums/consistency.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../src/core/limits.js';
@@ -16,27 +20,35 @@ import { openIdentityFile } from '../../src/node/identity-file.js';
 export const STATUS_TIMEOUT_MS = 1_500;
 const DEFAULT_ENDPOINTS = '127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103';
 
-/** The global options, which may stand before or after the command. */
+/** The parsed global options, which may appear before or after the command name. */
 export interface Settings {
   readonly endpoints: readonly string[];
-  /** Without it, connections have no TLS. */
+  /** The client's private key and certificate. Without an identity, connections do not use TLS. */
   readonly identity?: IdentitySource | undefined;
-  /** Undefined: the default of the SDK, QUORUM. */
+  /** If undefined, the SDK's default applies, which is QUORUM. */
   readonly consistency: Consistency | undefined;
   readonly timeoutMs: number;
   /**
-   * How long to wait for a member that no other node hears, so that a hung node delays a report only
-   * a little. An explicit --timeout replaces it.
+   * How long status queries wait for a member that no other node reports as reachable. It is short,
+   * so that a hung node barely delays a report. An explicit --timeout overrides it.
    */
   readonly statusTimeoutMs: number;
-  /** Undefined: the command's own default. */
+  /** If undefined, the command uses its own default format. */
   readonly output: OutputFormat | undefined;
   readonly zone: string | undefined;
-  /** Set by `kvctl ui`, which asks all the time: returns a connection that stays open. */
+  /**
+   * Returns a connection that stays open between calls. Set by `kvctl ui`, which polls the nodes
+   * continuously.
+   */
   readonly kept?: (endpoint: string, timeoutMs: number) => UnaryClient;
-  /** Called for each member whose answer is left out. Default: a warning on stderr. */
+  /**
+   * Called for each member that is omitted from a report because its query failed. The default
+   * prints a warning on stderr.
+   */
   readonly onLeftOut?: (id: string, reason: string) => void;
-  /** Set by `kvctl trace`. `show` is called when the requests have ended. */
+  /**
+   * Set by `kvctl trace`. `show` prints the trace, and is called after the requests have finished.
+   */
   readonly tracing?:
     { readonly api: TraceApi; show(settings: Settings): Promise<void> } | undefined;
 }
@@ -74,6 +86,10 @@ export function addGlobalOptions(program: Command): Command {
     .addOption(new Option('-o, --output <format>', 'output format').choices(OUTPUT_FORMATS));
 }
 
+/**
+ * Builds the settings from the parsed command line. It opens the identity file, if one is given.
+ * Unless the user has set the endpoints, the nodes listed in that file replace the default ones.
+ */
 export function settingsOf(command: Command): Settings {
   const options = command.optsWithGlobals<
     Pick<Settings, 'consistency' | 'output' | 'zone' | 'tracing'> & {
@@ -101,7 +117,7 @@ export function settingsOf(command: Command): Settings {
 
 export const openIdentity = (given: string): IdentitySource => openIdentityFile(given, usageError);
 
-/** The output format alone, for commands that must work whatever --identity names. */
+/** Returns only the output format, for commands that must work even if --identity is invalid. */
 export function outputOf(command: Command): OutputFormat {
   return command.optsWithGlobals<{ output?: OutputFormat }>().output ?? 'table';
 }
@@ -128,6 +144,7 @@ export interface KeyFlags {
   readonly ttl?: number;
 }
 
+/** Converts a key from the command line to bytes. `isHex` is the value of --key-hex. */
 export function keyArgument(key: string, isHex = false): Uint8Array {
   if (!isHex) return Buffer.from(key, 'utf8');
   const bytes = hexToBytes(key);
@@ -148,7 +165,10 @@ export const encodingOption = (): Option =>
 export const keyHexOption = (): Option =>
   new Option('--key-hex', 'interpret keys as hexadecimal instead of text');
 
-/** For `argParser`. `rule` completes the sentence "It must be". */
+/**
+ * Returns a parser for a duration within the given bounds, which it converts to milliseconds.
+ * `rule` completes the error message "It must be ...".
+ */
 export function durationBetween(minMs: number, maxMs: number, rule: string) {
   return (text: string): number => {
     const durationMs = parseDurationMs(text) ?? 0;
@@ -163,12 +183,15 @@ export const durationArgument = durationBetween(
   'a positive duration with a unit: 500ms, 5s, 1m',
 );
 
-/** For `argParser`: how long to wait, where 0 means not at all. */
+/** Parses how long to wait, in milliseconds. 0 means not to wait at all. */
 export function waitArgument(text: string): number {
   return parseDurationMs(text) === 0 || text === '0' ? 0 : durationArgument(text);
 }
 
-/** Parses the lifetime of a value, as in `30s`, `12h` or `7d`. Undefined if invalid or too long. */
+/**
+ * Parses the TTL of a value, such as `30s`, `12h` or `7d`. Returns undefined if it is invalid or
+ * too long.
+ */
 export function parseTtlMs(text: string): number | undefined {
   const ttlMs = parseDurationMs(text);
   return ttlMs !== undefined && ttlMs >= 1 && ttlMs <= MAX_TTL_MS ? ttlMs : undefined;
@@ -191,7 +214,7 @@ export function durationOption(name: string, description: string, byDefault: str
     .default(durationArgument(byDefault), byDefault);
 }
 
-/** For `argParser`: a whole number within bounds. */
+/** Returns a parser for an integer from `min` to `max`. */
 export function countArgument(min: number, max: number): (text: string) => number {
   return (text) => {
     const count = /^\d{1,15}$/.test(text) ? Number(text) : Number.NaN;
@@ -212,7 +235,10 @@ function levelArgument(text: string): Consistency {
   throw new InvalidArgumentError(`Allowed choices are ${CONSISTENCY_LEVELS.join(', ')}.`);
 }
 
-/** For `argParser`: names between commas. The option may be repeated. */
+/**
+ * Parses a comma-separated list. If the option is repeated, commander passes the previous items as
+ * `previous`.
+ */
 export function listArgument(text: string, earlier: string[] = []): string[] {
   return [...earlier, ...text.split(',').map((id) => id.trim())];
 }

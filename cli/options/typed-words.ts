@@ -1,3 +1,6 @@
+// Detects common mistakes in kvctl's command line, and supplies advice for them: command names from
+// other stores, arguments that are not UTF-8, and values that look like options.
+
 import { isUtf8 } from 'node:buffer';
 import { readFileSync } from 'node:fs';
 import type { Command } from 'commander';
@@ -5,11 +8,11 @@ import { printable } from '../output/byte-text.js';
 import { usageError } from '../output/failure.js';
 import { unlessFails } from '../process/system.js';
 
-/** Advice for a key or value that was taken for an option. */
+/** Advice for a key or value that was mistaken for an option. */
 export const AFTER_DASHES =
   'A key or value that begins with - goes after --, and options go before it:';
 
-/** Names of commands in other stores, and what to type here instead. */
+/** Maps command names from other stores to their kvctl equivalents. */
 const OTHER_NAMES: Readonly<Record<string, string>> = {
   set: 'put KEY VALUE',
   rm: 'del KEY',
@@ -24,7 +27,7 @@ const OTHER_NAMES: Readonly<Record<string, string>> = {
   nodes: 'cluster status',
 };
 
-/** The command to type instead of an unknown one. Undefined: there is no known counterpart. */
+/** Returns the kvctl equivalent of an unknown command name, or undefined if there is none. */
 export function commandInstead(unknown: string): string | undefined {
   const name = unknown.toLowerCase();
   return Object.hasOwn(OTHER_NAMES, name) ? OTHER_NAMES[name] : undefined;
@@ -33,13 +36,13 @@ export function commandInstead(unknown: string): string | undefined {
 const REPLACEMENT = '\u{fffd}';
 
 /**
- * Refuses arguments that are not UTF-8. Node.js replaces their invalid bytes by U+FFFD, so
- * different keys would become the same, and `del` would delete another key than the one that was
+ * Rejects arguments that are not UTF-8. Node.js replaces their invalid bytes with U+FFFD, so
+ * different keys would become equal, and `del` could delete a key other than the one that was
  * typed.
  */
 export function refuseInvalidUtf8(words: readonly string[]): void {
   const changed = words.find((word) => word.includes(REPLACEMENT));
-  // U+FFFD itself may have been typed.
+  // The user may have typed U+FFFD itself, so check the raw command line where it is available.
   if (changed === undefined || unlessFails(() => isUtf8(readFileSync('/proc/self/cmdline'))))
     return;
   throw usageError(
@@ -48,7 +51,10 @@ export function refuseInvalidUtf8(words: readonly string[]): void {
   );
 }
 
-/** `-V` prints the release only before a command. After one it was probably meant as a value. */
+/**
+ * Rejects `-V` or `--version` after a command name, where it was probably meant as a value. It
+ * prints the version only before a command name.
+ */
 export function refuseLateVersion(program: Command, words: readonly string[]): void {
   const at = words.findIndex((word) => word.startsWith('-V') || word === '--version');
   const before = words.slice(0, at);

@@ -1,3 +1,6 @@
+// Converts keys and values, which are arbitrary bytes, to and from the text that kvctl prints and
+// reads: JSON, hexadecimal, and text that is safe to show on a terminal.
+
 import { isUtf8 } from 'node:buffer';
 import { bufferOf } from '../../src/core/bytes.js';
 
@@ -9,7 +12,10 @@ export function bytesToJson(bytes: Uint8Array): BytesJson {
   return isUtf8(buffer) ? buffer.toString('utf8') : { base64: buffer.toString('base64') };
 }
 
-/** The inverse of {@link bytesToJson}. Undefined for any other value, and for invalid Unicode. */
+/**
+ * The inverse of {@link bytesToJson}. Returns undefined for any other value, and for invalid
+ * Unicode.
+ */
 export function jsonToBytes(value: unknown): Uint8Array | undefined {
   if (typeof value === 'string') {
     return LONE_SURROGATE.test(value) ? undefined : Buffer.from(value, 'utf8');
@@ -22,22 +28,31 @@ export function jsonToBytes(value: unknown): Uint8Array | undefined {
   return bytes.toString('base64') === base64 ? bytes : undefined;
 }
 
-/** Bytes for people: UTF-8 with control characters escaped, or `0x` and hexadecimal digits. */
+/**
+ * Formats bytes for display: as UTF-8 with control characters escaped, or else as `0x` and
+ * hexadecimal digits.
+ */
 export function bytesToDisplay(bytes: Uint8Array): string {
   const buffer = bufferOf(bytes);
   return isUtf8(buffer) ? printable(buffer.toString('utf8')) : `0x${buffer.toString('hex')}`;
 }
 
-/** Undefined unless the text is an even number of hexadecimal digits, with or without `0x`. */
+/**
+ * Parses an even number of hexadecimal digits, with or without `0x`. Returns undefined for anything
+ * else.
+ */
 export function hexToBytes(text: string): Uint8Array | undefined {
   const digits = text.replace(/^0x/i, '');
   return /^(?:[0-9a-f]{2})*$/i.test(digits) ? Buffer.from(digits, 'hex') : undefined;
 }
 
-/** Escapes control characters, so that data cannot break lines or steer the reader's terminal. */
+/**
+ * Escapes control characters, so that data cannot break lines or send commands to the user's
+ * terminal.
+ */
 export function printable(text: string): string {
   return text.replaceAll(
-    // C0 and C1 controls, line separators, and the marks that turn the direction of text.
+    // C0 and C1 controls, line separators, and bidirectional text controls.
     // oxlint-disable-next-line no-control-regex
     /[\u0000-\u001f\u007f-\u009f\u2028\u2029\u202a-\u202e\u2066-\u2069]/g,
     (character) =>

@@ -1,9 +1,12 @@
+// Builds the "views" of stored entries: the plain objects that kvctl prints with `-o json` and `-o
+// jsonl`. Their fields are documented in cli/README.md.
+
 import { formatVersion, type Version } from '../../src/core/records/version.js';
 import type { Entry, Written } from '../../src/index.js';
 import { bytesToJson } from './byte-text.js';
 import { receiptView } from './failure.js';
 
-/** An entry in machine output. Documented in cli/README.md. */
+/** Returns the view of an entry. `receipt`, if present, lists each replica's response. */
 export function entryView(entry: Entry<Uint8Array | undefined>) {
   const { key, value, receipt } = entry;
   return {
@@ -14,17 +17,21 @@ export function entryView(entry: Entry<Uint8Array | undefined>) {
   };
 }
 
+/** Returns the version, write time and expiry time, which the views of entries and writes share. */
 export function timesView({ version, expiresAtMs }: Entry<unknown> | Written) {
   const expiresAt = expiresAtMs === undefined ? undefined : isoTime(expiresAtMs);
   return { version: formatVersion(version), writtenAt: writtenAt(version), expiresAt };
 }
 
-/** The time of a write, by the clock of its writer. */
+/** Formats the time of a write, according to the writer's clock. */
 export function writtenAt(version: Version): string {
   return isoTime(version.wallMs);
 }
 
-/** ISO 8601 with milliseconds, or the number itself if it is beyond the range of dates. */
+/**
+ * Formats a Unix time in milliseconds as ISO 8601, or as a plain number if it is beyond the range
+ * of `Date`.
+ */
 export function isoTime(wallMs: number): string {
   const date = new Date(wallMs);
   return Number.isNaN(date.getTime()) ? `${wallMs} ms` : date.toISOString();

@@ -1,3 +1,6 @@
+// Defines kvctl's exit codes and errors, and formats any thrown error as JSON or as lines of text.
+// Commands fail by throwing either the SDK's `KvError` or a `CommandFailure`.
+
 import { getSystemErrorMap } from 'node:util';
 import { KvError, type ErrorCode } from '../../src/core/errors.js';
 import type { Receipt } from '../../src/core/quorums/receipt.js';
@@ -14,7 +17,9 @@ export const EXIT = {
   conflict: 4,
   unavailable: 5,
   timedOut: 6,
+  /** Access was denied, or the node belongs to another cluster or runs an incompatible release. */
   refusedIdentity: 7,
+  /** The replicas of a key differ. */
   differs: 8,
   /** A lock or a leadership was lost while the command still needed it. */
   lost: 9,
@@ -37,13 +42,16 @@ const BY_CODE: Partial<Record<ErrorCode, number>> = {
   UNAUTHENTICATED: EXIT.refusedIdentity,
 };
 
-/** Why a command fails without a {@link KvError}: an absent key, differing replicas, bad usage. */
+/**
+ * A failure that kvctl itself detects, such as an absent key, differing replicas or invalid usage.
+ * `advice` tells the user what to do next.
+ */
 export class CommandFailure extends Error {
   override readonly name = 'CommandFailure';
 
   constructor(
     readonly exitCode: number,
-    /** For scripts: NOT_FOUND, DIFFERS, USAGE, ... */
+    /** A machine-readable code, such as NOT_FOUND, DIFFERS or USAGE. */
     readonly code: string,
     message: string,
     readonly advice = '',
@@ -53,11 +61,12 @@ export class CommandFailure extends Error {
   }
 }
 
-/** The command line is wrong. Nothing was sent to the cluster. */
+/** Creates the error for an invalid command line. Nothing was sent to the cluster. */
 export function usageError(message: string, advice = 'See --help.'): CommandFailure {
   return new CommandFailure(EXIT.usage, 'USAGE', message, advice);
 }
 
+/** Creates an error with the general exit code 1, for a command that refuses to proceed. */
 export function refusal(code: string, message: string, advice = ''): CommandFailure {
   return new CommandFailure(EXIT.error, code, message, advice);
 }
@@ -66,11 +75,12 @@ export function notFound(message: string, advice = ''): CommandFailure {
   return new CommandFailure(EXIT.notFound, 'NOT_FOUND', message, advice);
 }
 
-/** A node that is needed does not answer or does not serve. */
+/** Creates the error for a required node that is not responding or not serving requests. */
 export function unavailable(message: string, advice: string): CommandFailure {
   return new CommandFailure(EXIT.unavailable, 'UNAVAILABLE', message, advice);
 }
 
+/** Creates the error for replicas that hold different data. */
 export function differs(message: string, advice: string): CommandFailure {
   return new CommandFailure(EXIT.differs, 'DIFFERS', message, advice);
 }
@@ -80,7 +90,10 @@ export function exitCodeOf(error: unknown): number {
   return (error instanceof KvError && BY_CODE[error.code]) || EXIT.error;
 }
 
-/** For `catch`: a KvError becomes the result, and anything else is a bug. */
+/**
+ * For use in `catch`: returns the error if it is a KvError, and rethrows anything else, which is a
+ * bug.
+ */
 export function asKvError(error: unknown): KvError {
   if (error instanceof KvError) return error;
   throw error;
@@ -90,18 +103,26 @@ export function asKvError(error: unknown): KvError {
 export interface ErrorView {
   readonly code: string;
   readonly message: string;
-  /** `none`: it had no effect. `unknown`: it may have taken effect, or may still do so. */
+  /**
+   * `none` if the operation had no effect, or `unknown` if it may have taken effect or still can.
+   */
   readonly outcome: string;
   readonly retryable: boolean;
   readonly advice: string;
   readonly node?: string | undefined;
-  /** Set for a LINEARIZABLE write whose outcome is unknown; `kvctl outcome` takes it. */
+  /**
+   * Set for a LINEARIZABLE write whose outcome is unknown. Pass it to `kvctl outcome` to find out.
+   */
   readonly requestId?: string | undefined;
   readonly receipt?: ReceiptView | undefined;
 }
 
 export type ReceiptView = ReturnType<typeof receiptView>;
 
+/**
+ * Converts a request's receipt, which lists each replica's response, for JSON output. `shadowedBy`
+ * is a newer version of the key that hides this write.
+ */
 export function receiptView({ coordinator, needed, answered, replicas, shadowedBy }: Receipt) {
   return {
     coordinator,
@@ -117,6 +138,9 @@ export function receiptView({ coordinator, needed, answered, replicas, shadowedB
   };
 }
 
+/**
+ * Converts any thrown value to an {@link ErrorView}. An unrecognized error is reported as a bug.
+ */
 export function errorView(error: unknown): ErrorView {
   if (error instanceof KvError) {
     const { code, message, outcome, retryable, advice, node, requestId } = error;
@@ -145,14 +169,17 @@ function noEffect(code: string, message: string, advice: string): ErrorView {
   return { code, message, outcome: 'none', retryable: false, advice };
 }
 
-/** What happened, whether it may have taken effect, and what to do: one line each. */
+/**
+ * Formats an error as lines of text: what happened, whether it may have taken effect, and what to
+ * do.
+ */
 export function errorLines(view: ErrorView): string[] {
   const lines = [`error: ${view.message.split('\n').map(printable).join('\n')} [${view.code}]`];
   if (view.outcome === 'unknown') lines.push('  It may have taken effect, or may still do so.');
   if (view.requestId !== undefined)
     lines.push(`  To find out, run: kvctl outcome ${view.requestId}`);
-  // Before a retry, people need to know that nothing happened. Other errors say so in their advice,
-  // where it matters.
+  // Before retrying, the user needs to know that nothing happened. Errors that are not retryable
+  // say so in their advice, where it matters.
   if (view.outcome !== 'unknown' && view.retryable) lines.push('  It had no effect.');
   for (const replica of view.receipt?.replicas ?? []) lines.push(`  ${replicaLine(replica)}`);
   if (view.advice !== '') lines.push(`  ${view.advice}`);

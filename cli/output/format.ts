@@ -1,6 +1,12 @@
+// Formats durations, sizes, counts and lists for kvctl's human-readable output, and parses the
+// durations that users type.
+
 const UNIT_MS: Record<string, number> = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
-/** Parses `500ms`, `5s`, `1.5m`, `2h` or `7d`. Undefined for anything else, even a bare number. */
+/**
+ * Parses `500ms`, `5s`, `1.5m`, `2h` or `7d`. Returns undefined for anything else, including a
+ * number without a unit.
+ */
 export function parseDurationMs(text: string): number | undefined {
   const match = /^(\d{1,9}(?:\.\d{1,3})?)(ms|s|m|h|d)$/.exec(text.trim());
   if (match === null) return undefined;
@@ -8,7 +14,7 @@ export function parseDurationMs(text: string): number | undefined {
   return Math.round(Number(amount) * (UNIT_MS[unit] as number));
 }
 
-/** For people: `850 ms`, `12 s`, `3 min 20 s`, `2 h 5 min`. */
+/** Formats a duration as `850 ms`, `12 s`, `3 min 20 s` or `2 h 5 min`. */
 export function formatDuration(durationMs: number): string {
   if (durationMs < 1_000) return `${Math.round(durationMs)} ms`;
   const seconds = Math.round(durationMs / 1_000);
@@ -24,12 +30,12 @@ function inTwo(amount: number, unit: string, rest: number, restUnit: string): st
   return rest === 0 ? `${amount} ${unit}` : `${amount} ${unit} ${rest} ${restUnit}`;
 }
 
-/** For people: `0.4 ms`, `-800.0 ms`, and `0.0 ms` for -0. */
+/** Formats milliseconds with one decimal: `0.4 ms`, `-800.0 ms`. Negative zero becomes `0.0 ms`. */
 export function formatMs(ms: number): string {
   return `${(Math.round(ms * 10) / 10 || 0).toFixed(1)} ms`;
 }
 
-/** For people: `999 B`, `12.3 KiB`, `4.0 GiB`. */
+/** Formats a size as `999 B`, `12.3 KiB` or `4.0 GiB`. */
 export function formatBytes(bytes: number): string {
   let amount = bytes;
   for (const unit of ['B', 'KiB', 'MiB', 'GiB']) {
@@ -39,19 +45,19 @@ export function formatBytes(bytes: number): string {
   return `${amount.toFixed(1)} TiB`;
 }
 
-/** For people: `171,075`. */
+/** Formats a count with thousands separators: `171,075`. */
 export function formatCount(count: number): string {
-  // Not `toLocaleString`: its first call takes a quarter of the time of a `kvctl get`.
+  // Avoid `toLocaleString`, whose first call takes a quarter of the run time of `kvctl get`.
   return String(Math.round(count)).replaceAll(/\B(?=(?:\d{3})+$)/g, ',');
 }
 
-/** For people: `n1`, `n1 and n2`, `n1, n2, n3 and 96 more`. */
+/** Formats a list as `n1`, `n1 and n2` or `n1, n2, n3 and 96 more`. */
 export function formatNames(names: readonly string[]): string {
   const shown = names.length > 4 ? [...names.slice(0, 3), `${names.length - 3} more`] : names;
   return shown.length < 2 ? shown.join() : `${shown.slice(0, -1).join(', ')} and ${shown.at(-1)}`;
 }
 
-/** For people: `1 record`, `2,000 records`. */
+/** Formats a count with its noun: `1 record`, `2,000 records`. */
 export function formatItems(count: number, item: string): string {
   return `${formatCount(count)} ${item}${count === 1 ? '' : 's'}`;
 }

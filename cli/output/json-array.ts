@@ -1,3 +1,8 @@
+/**
+ * Formats a JSON array one element at a time, so that commands such as `kvctl export` can stream
+ * it. `entry` returns the text to print for the next element, and `end` returns the text that
+ * closes the array. `serialize` converts an element to JSON.
+ */
 export function arrayWriter<E>(text: (entry: E) => string) {
   let isFirst = true;
   return {

@@ -1,3 +1,6 @@
+// Builds the message that `kvctl lock` and `kvctl elect` print while they wait. It says who holds
+// the lock or leadership, since when, and when its lease expires.
+
 import { parseVersion } from '../../src/core/records/version.js';
 import type { Entry, Kv } from '../../src/index.js';
 import { formatDuration } from './format.js';
@@ -5,7 +8,10 @@ import { writtenAt } from './entry-view.js';
 import { asKvError } from './failure.js';
 import { objectIn } from '../../src/client/codec.js';
 
-/** Tells people who holds the lock or leadership `what`, whose record is at `key`. */
+/**
+ * Reads the lock's record at `key`, and returns the waiting message. `label` names the lock or
+ * leadership, as in `lock jobs`.
+ */
 export async function whyWaiting(kv: Kv<Uint8Array>, key: string, what: string): Promise<string> {
   try {
     return waitingText(what, await kv.getEntry(key), Date.now());
@@ -14,7 +20,10 @@ export async function whyWaiting(kv: Kv<Uint8Array>, key: string, what: string):
   }
 }
 
-/** `entry` is the record of the lock, as the SDK writes it. Undefined: nobody holds it now. */
+/**
+ * Formats the waiting message. `entry` is the lock's record as the SDK writes it, or undefined if
+ * nobody holds the lock.
+ */
 export function waitingText(
   what: string,
   entry: Entry<Uint8Array> | undefined,
@@ -22,7 +31,7 @@ export function waitingText(
 ): string {
   if (entry === undefined) return `waiting for ${what}`;
   const { value, ttlMs, token } = leaseOf(entry.value);
-  // The lock was released, and is being passed on to the next in its queue.
+  // The lock was released, and is being handed to the next waiter in its queue.
   if (ttlMs === 0) return `waiting for ${what}`;
   const by = value === undefined ? '' : ` by ${value}`;
   const since = writtenAt(token ?? entry.version);
@@ -31,7 +40,11 @@ export function waitingText(
   return `waiting for ${what}: held${by} since ${since}, renewed ${renewed} ago${free}`;
 }
 
-/** Users may have put any value at the key of a lock, so every field may be missing. */
+/**
+ * Parses a lock's record: `value` describes the holder, `ttlMs` is the lease duration, and `token`
+ * is the fencing token, a version that dates the acquisition. Users can store any value at a lock's
+ * key, so every field may be missing.
+ */
 function leaseOf(bytes: Uint8Array) {
   const { value, ttlMs, token } = objectIn<Record<string, unknown>>(bytes);
   return {

@@ -1,19 +1,22 @@
 import { open, realpath, rename, rm, stat, type FileHandle } from 'node:fs/promises';
 import { usageError } from './failure.js';
 
-/** Mode of new files: only their owner may read the values in them. */
+/**
+ * The permissions of new files. Only the owner may read them, because they contain stored values.
+ */
 export const PRIVATE = 0o600;
 
 /**
- * A file that appears complete or not at all. It is written under another name, synced, and then
- * renamed. It keeps the owner and mode of the file that it replaces. A new file is {@link PRIVATE}.
+ * A file that kvctl writes atomically, such as an export. It is written under a temporary name,
+ * synced, and then renamed, so it appears either complete or not at all. It keeps the owner and
+ * mode of the file that it replaces. A new file gets {@link PRIVATE_FILE_MODE}.
  *
- * Pipes and devices are written directly, because renaming would replace them by a file.
+ * Pipes and devices are written directly, because renaming would replace them with a regular file.
  */
 export class OutputFile {
   private constructor(
     private readonly path: string,
-    /** The name until it is complete. Undefined for pipes and devices. */
+    /** The file's path until it is committed. Undefined for pipes and devices. */
     private readonly part: string | undefined,
     private readonly handle: FileHandle,
   ) {}
@@ -28,13 +31,14 @@ export class OutputFile {
     const part = isOrdinary ? `${place}.${process.pid}.part` : undefined;
     const handle = await open(part ?? place, 'w', PRIVATE);
     if (part !== undefined && there !== undefined) {
-      // Only root may change the owner. For others, the file belongs to the user who exports.
+      // Only root may change the owner. For other users, the new file belongs to the current user.
       await handle.chown(there.uid, there.gid).catch(() => undefined);
       await handle.chmod(there.mode & 0o777);
     }
     return new OutputFile(place, part, handle);
   }
 
+  /** Atomically creates or replaces the file at `path` with `text`. */
   static async replace(path: string, text: string): Promise<void> {
     const file = await OutputFile.open(path);
     try {
@@ -56,6 +60,7 @@ export class OutputFile {
     if (this.part !== undefined) await rename(this.part, this.path);
   }
 
+  /** Closes and deletes the temporary file, leaving any existing file unchanged. */
   async abandon(): Promise<void> {
     await this.handle.close().catch(() => undefined);
     if (this.part !== undefined) await rm(this.part, { force: true });

@@ -1,3 +1,7 @@
+// Prints the results of kvctl commands in the format chosen with `--output`. Data goes to stdout,
+// and messages for the user go to stderr. A "view" is the plain object that represents a result in
+// the JSON formats.
+
 import { once } from 'node:events';
 import { printable } from './byte-text.js';
 
@@ -15,9 +19,9 @@ export interface Column<T> {
 }
 
 /**
- * Writes data to stdout. If the buffer is full, it returns a promise that resolves once there is
- * room again. Wait for it, or a large scan would fill the memory. Usually it returns undefined, so
- * that no promise is created for each line.
+ * Writes data to stdout. If the buffer is full, it returns a promise that resolves once the buffer
+ * has drained. Callers must await it, or a large scan would exhaust memory. Otherwise it returns
+ * undefined, which avoids creating a promise for each line.
  */
 export function writeData(data: string | Uint8Array): Promise<unknown> | undefined {
   if (data.length === 0 || process.stdout.write(data)) return undefined;
@@ -31,7 +35,7 @@ export function dataFlushed(): Promise<void> {
   });
 }
 
-/** Prints a line to stderr, for people: progress, warnings, errors. */
+/** Prints a line for the user to stderr: progress, a warning or an error. */
 export function note(line: string): void {
   process.stderr.write(`${line}\n`);
 }
@@ -40,12 +44,15 @@ export function isJson(format: string | undefined): format is 'json' | 'jsonl' {
   return format === 'json' || format === 'jsonl';
 }
 
-/** Prints `view` in the formats of JSON, and else `text`. */
+/** Prints `view` if the format is `json` or `jsonl`, and `text` otherwise. */
 export async function printView(format: Format, view: unknown, text: string): Promise<void> {
   await writeData(isJson(format) ? jsonText(format, view) : text);
 }
 
-/** Prints one object. `table`: a field per line. `raw`: name, tab and value per line. */
+/**
+ * Prints one object. `table` aligns one field per line, `raw` separates each name and value with a
+ * tab, and the JSON formats print `view`.
+ */
 export function printFields(
   format: Format,
   fields: readonly Field[],
@@ -59,7 +66,10 @@ export function printFields(
   return printView(format, view, fields.map((field) => `${lineOf(field)}\n`).join(''));
 }
 
-/** Prints a list. `json`: an array. `jsonl`: an object per line. `raw`: tabs, and no header. */
+/**
+ * Prints a list. `table` prints aligned columns, `json` an array, `jsonl` one object per line, and
+ * `raw` tab-separated cells without a header.
+ */
 export async function printRows<T>(
   format: Format,
   columns: readonly Column<T>[],
@@ -77,7 +87,7 @@ export function jsonText(format: 'json' | 'jsonl', view: unknown): string {
   return `${JSON.stringify(view, null, format === 'json' ? 2 : 0)}\n`;
 }
 
-/** A column of numbers. */
+/** Creates a right-aligned column, for numbers. */
 export function figure<T>(title: string, cell: (row: T) => string): Column<T> {
   return { title, align: 'right', cell };
 }
@@ -103,7 +113,10 @@ function cellsOf<T>(columns: readonly Column<T>[], row: T): string[] {
   return columns.map((column) => printable(column.cell(row)));
 }
 
-/** Approximate width on a terminal: one column per character, none for combining marks. */
+/**
+ * Estimates the width of text on a terminal: one column per character, and none for combining
+ * marks.
+ */
 function widthOf(text: string): number {
   let width = 0;
   for (const character of text.normalize('NFC')) if (!/\p{Mark}/u.test(character)) width++;

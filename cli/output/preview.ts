@@ -1,3 +1,6 @@
+// Implements `--dry-run` for the kvctl commands that change many keys, such as `import` and
+// `restore`. It lists the keys that would be created, overwritten or deleted, and writes nothing.
+
 import { Option } from 'commander';
 import { invalidArgument } from '../../src/core/errors.js';
 import type { Kv } from '../../src/index.js';
@@ -19,16 +22,20 @@ export interface PlannedWrite {
   readonly value?: Uint8Array;
 }
 
-/** How many writes a dry run may try at once. Each reads a value, which may be large. */
+/**
+ * The maximum number of writes that a dry run simulates concurrently. Each one reads a value, which
+ * may be large.
+ */
 export const TRIES_AT_ONCE = 64;
 
 export const dryRunOption = (): Option =>
   new Option('--dry-run', 'list the keys that would change, without changing them');
 
-/** The output of `--dry-run`: each change on stdout as it is found, and their sums on stderr. */
+/** Prints each change to stdout as it is found, and the totals to stderr at the end. */
 export class Preview {
   readonly #counts = { create: 0, overwrite: 0, delete: 0 };
   readonly #array = arrayWriter(jsonOf);
+  /** Resolves once all earlier calls of `simulate` have finished. It keeps the output in order. */
   #lastTry: Promise<unknown> = Promise.resolve();
 
   constructor(private readonly format: Format) {}
@@ -39,8 +46,8 @@ export class Preview {
   }
 
   /**
-   * Lists what a write would do to its key as the cluster has it now, or rejects as the write
-   * would. Calls may overlap, and their changes are listed in the order of the calls.
+   * Reads the key and prints what the write would do to it, or throws the error that the write
+   * would get. Calls may overlap, and their changes are printed in call order.
    */
   async try(kv: Kv<Uint8Array>, { type, key, value }: PlannedWrite): Promise<void> {
     const { maxValueBytes } = kv.cluster().limits;
@@ -49,7 +56,7 @@ export class Preview {
     const listed = Promise.all([kv.get(key), this.#lastTry]).then(([found]) =>
       this.add(changesBy(type, key, found !== undefined)),
     );
-    // The caller gets the failure. The next try only waits for its turn.
+    // Only this caller receives a failure. The next call just waits for this one to finish.
     this.#lastTry = this.#lastTry.then(() => listed).catch(() => undefined);
     await listed;
   }
@@ -70,7 +77,10 @@ export class Preview {
   }
 }
 
-/** What a put or a delete would do. Deleting an absent key changes nothing. */
+/**
+ * Returns the change that a put or delete would make. The list is empty for a delete of an absent
+ * key.
+ */
 export function changesBy(
   type: PlannedWrite['type'],
   key: Uint8Array,
@@ -80,7 +90,7 @@ export function changesBy(
   return isPresent ? [{ change: 'delete', key }] : [];
 }
 
-/** How every command that changes many keys sums up: `3 keys written, 0 deleted`. */
+/** Formats the summary of any command that changes many keys: `3 keys written, 0 deleted`. */
 export function formatChanges({ written, deleted }: { written: number; deleted: number }): string {
   return `${formatItems(written, 'key')} written, ${formatCount(deleted)} deleted`;
 }

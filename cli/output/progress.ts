@@ -1,13 +1,23 @@
+// Reports the progress of long-running kvctl commands, such as imports and backups, with a rate and
+// an estimate of the remaining time.
+
 import { formatCount, formatDuration } from './format.js';
 import { note } from './output.js';
 
 export interface ProgressOptions {
+  /** The past-tense verb that begins the progress line, such as `imported`. */
   readonly verb: string;
-  /** Name of the items: records, keys, operations. */
+  /** The plural noun for what is counted, such as records, keys or operations. */
   readonly items: string;
-  /** Read again for each line. Undefined: not known, so neither a bar nor the time left is shown. */
+  /**
+   * The total amount of work, in any unit, such as bytes. It is read again for each line, so it may
+   * change. If it is undefined, neither a bar nor the remaining time is shown.
+   */
   readonly total?: number | undefined;
-  /** What earlier runs have done, which does not count for the rate. */
+  /**
+   * The work (in the unit of `total`) and the items that earlier runs completed. They do not count
+   * toward the rate.
+   */
   readonly startDone?: number;
   readonly startItems?: number;
 }
@@ -19,6 +29,7 @@ const CLEAR_LINE = '\r\u001b[2K';
 const DEFAULT_COLUMNS = 80;
 const LINE_EVERY_MS = 5_000;
 
+/** Tracks completed work and formats the progress line. It does no I/O. */
 export class RateMeter {
   #done: number;
   #items: number;
@@ -31,7 +42,10 @@ export class RateMeter {
     this.#items = options.startItems ?? 0;
   }
 
-  /** `done` is in the unit of `total`, such as bytes. */
+  /**
+   * Sets the cumulative progress. `done` is in the unit of `total`, and `items` is the count to
+   * display.
+   */
   update(done: number, items = done): void {
     this.#done = done;
     this.#items = items;
@@ -56,7 +70,7 @@ export class RateMeter {
   }
 }
 
-/** Progress of a long command on stderr: a bar on a terminal, else a line every few seconds. */
+/** Shows progress on stderr: as a bar on a terminal, and otherwise as a line every few seconds. */
 export class Progress extends RateMeter {
   readonly #isBar = process.stderr.isTTY;
   readonly #timer = setInterval(

@@ -1,3 +1,6 @@
+// Formats what each replica stores for a key: as table rows for the differing keys that `kvctl
+// verify` finds, and as JSON for `kvctl verify` and `kvctl explain`.
+
 import { formatVersion } from '../../src/core/records/version.js';
 import { orderOf } from '../../src/wire/messages/explanation.js';
 import type { DifferenceReport, ExplainedReplica } from '../../src/wire/messages/reports.js';
@@ -5,7 +8,10 @@ import { bytesToDisplay } from './byte-text.js';
 import { isoTime, writtenAt } from './entry-view.js';
 import type { Column } from './output.js';
 
-/** One replica's copy of a differing key. Only the first row of a key shows the key. */
+/**
+ * One replica's copy of a differing key. `key` and `partition` are empty except in the key's first
+ * row.
+ */
 interface CopyRow {
   readonly key: string;
   readonly partition: string;
@@ -26,6 +32,7 @@ export const COPY_COLUMNS: readonly Column<CopyRow>[] = [
   { title: 'DIGEST', cell: ({ replica }) => replica.digest || '-' },
 ];
 
+/** Builds one table row for each replica of a differing key. */
 export function copyRows({ key, partition, replicas }: DifferenceReport): CopyRow[] {
   const newest = replicas.map(orderOf).sort().at(-1);
   return replicas.map((replica, at) => ({
@@ -36,7 +43,7 @@ export function copyRows({ key, partition, replicas }: DifferenceReport): CopyRo
   }));
 }
 
-/** A replica's copy in machine output. Documented in cli/README.md. */
+/** Converts a replica's copy for JSON output. The fields are documented in cli/README.md. */
 export function copyView(replica: ExplainedReplica) {
   const { node, result, version, digest, recordBytes, valueBytes, tombstone, hidden } = replica;
   return {

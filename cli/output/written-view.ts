@@ -1,3 +1,6 @@
+// Prints the results of acknowledged writes for commands such as `kvctl put`. A write is "shadowed"
+// if its key already has a newer version, so that last-write-wins hides it.
+
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Written } from '../../src/index.js';
 import { bytesToDisplay, bytesToJson, type BytesJson } from './byte-text.js';
@@ -7,7 +10,7 @@ import { timesView } from './entry-view.js';
 
 type WrittenView = ReturnType<typeof writtenView>;
 
-/** An acknowledged write in machine output. Documented in cli/README.md. */
+/** Converts an acknowledged write for JSON output. The fields are documented in cli/README.md. */
 export function writtenView(key: Uint8Array, written: Written) {
   const { shadowedBy, requestId, receipt } = written;
   return {
@@ -36,7 +39,10 @@ const COLUMNS: readonly Column<WrittenView>[] = [
   },
 ];
 
-/** `raw` prints only versions. `json` prints an object for one write, and an array for several. */
+/**
+ * Prints the writes. `raw` prints only their versions, `json` prints an object for one write and an
+ * array for several, and the table omits empty columns.
+ */
 export async function printWritten(format: Format, written: readonly WrittenView[]): Promise<void> {
   const versions = written.map(({ version }) => `${version}\n`).join('');
   if (format === 'raw' || (format === 'json' && written.length === 1))
@@ -45,7 +51,7 @@ export async function printWritten(format: Format, written: readonly WrittenView
   await printRows(format, COLUMNS.filter(isUsed), written);
 }
 
-/** Throws unless every write is now the newest version of its key. */
+/** Throws if any write was shadowed by a newer version of its key. */
 export function failIfShadowed(written: readonly Written[]): void {
   const { length } = written.filter(({ shadowedBy }) => shadowedBy !== undefined);
   if (length === 0) return;

@@ -6,14 +6,19 @@ import { bytesToDisplay } from '../output/byte-text.js';
 import { CommandGroup } from './command-group.js';
 import { OrphanGuard } from './orphan-guard.js';
 
+/** How often process groups that have exited are removed from the tracked set. */
 const FORGET_EVERY_MS = 1_000;
 
 /**
- * The command of `kvctl watch --exec`. Key and value never become part of the command line, so
- * whoever writes keys cannot inject commands. What it leaves in the background may run until `end`.
+ * Runs the shell script of `kvctl watch --exec` once for each change. The key is passed in
+ * environment variables and the value on standard input. Neither becomes part of the command line,
+ * so whoever writes keys cannot inject commands. Background processes that the script starts may
+ * keep running until `end` is called.
  */
 export class ChangeCommand {
+  /** The process groups of earlier and current runs that may still have running processes. */
   readonly #groups = new Set<CommandGroup>();
+  /** Terminates those groups if kvctl itself is killed. */
   readonly #guard: OrphanGuard;
   readonly #forgetting = setInterval(() => {
     for (const group of this.#groups) this.#forgetIfGone(group);
@@ -26,8 +31,12 @@ export class ChangeCommand {
     this.#guard = new OrphanGuard(graceMs);
   }
 
-  /** Rejects if the command fails. `signal` ends it. */
+  /**
+   * Runs the script for one change, and rejects if it fails. Aborting `signal` terminates the
+   * processes of all runs.
+   */
   async run(change: WatchChange<Uint8Array | undefined>, signal: AbortSignal): Promise<void> {
+    // A `resolved` event only reports the watch's progress, and changes no key.
     if (change.type === 'resolved') return;
     signal.throwIfAborted();
     const key = Buffer.from(change.type === 'reset' ? [] : change.key);
@@ -48,9 +57,10 @@ export class ChangeCommand {
     const { code, problem = `exited with ${code}`, interruptedBy } = await group.ended;
     signal.removeEventListener('abort', end);
     this.#forgetIfGone(group);
-    // The terminal sent Ctrl-C to the command alone, but it was meant for kvctl too.
+    // The terminal sent Ctrl-C only to the command. Repeat it for kvctl's own process group (PID
+    // 0).
     if (interruptedBy !== undefined) process.kill(0, interruptedBy);
-    // A command that was told to end may exit with 0, and yet not have handled the change.
+    // A command that was terminated may exit with 0 without having handled the change.
     signal.throwIfAborted();
     if (code === 0) return;
     const what = `${change.type} ${bytesToDisplay(key)}`.trimEnd();
@@ -58,7 +68,7 @@ export class ChangeCommand {
     throw new CommandFailure(code, interruptedBy ? 'INTERRUPTED' : 'COMMAND_FAILED', message);
   }
 
-  /** Ends all processes that still run: with SIGTERM, and after `graceMs` with SIGKILL. */
+  /** Terminates all remaining processes with SIGTERM, and after `graceMs` with SIGKILL. */
   async end(): Promise<void> {
     await this.#endAll();
     clearInterval(this.#forgetting);

@@ -1,3 +1,8 @@
+// Starts, signals and terminates the child commands of `kvctl lock`, `kvctl elect` and `kvctl watch
+// --exec`. In a terminal, a Perl helper (`terminal-job.ts`) runs the command as the foreground job,
+// so that it can use the terminal. Without a terminal or without Perl, the command runs in a new
+// session.
+
 import { spawn, type ChildProcess, type StdioOptions } from 'node:child_process';
 import { once } from 'node:events';
 import { closeSync, existsSync, openSync, readdirSync, readFileSync } from 'node:fs';
@@ -9,20 +14,28 @@ import type { OrphanGuard } from './orphan-guard.js';
 import { TERMINAL_JOB } from './terminal-job.js';
 import { holdsWithin, procStatFields, unlessFails } from './system.js';
 
+/** How a command exited. */
 export interface Ending {
-  /** As in shells: 128 plus the signal that ended it; 126 or 127 if it could not run. */
+  /**
+   * The exit code, as in shells: 128 plus the signal number if a signal killed the command, and 126
+   * or 127 if it could not run.
+   */
   readonly code: number;
   /** Why the command could not run. */
   readonly problem?: string;
-  /** The signal of Ctrl-C or Ctrl-\, which the terminal sent to the command alone. */
+  /**
+   * Set if Ctrl-C or Ctrl-\ killed the command. The terminal sent that signal only to the command,
+   * and not to kvctl.
+   */
   readonly interruptedBy?: NodeJS.Signals;
 }
 
 export interface StartOptions {
   /** Added to the environment of kvctl. */
   readonly environment: NodeJS.ProcessEnv;
+  /** Terminates the command if kvctl is killed or crashes. */
   readonly guard: OrphanGuard;
-  /** Default: the standard input of kvctl. */
+  /** The data for the command's standard input. By default, it inherits that of kvctl. */
   readonly input?: Uint8Array;
   /** Called when the command is about to continue, after Ctrl-Z has stopped it and kvctl. */
   readonly onContinue?: () => void;
@@ -32,22 +45,27 @@ type Stdin = 'inherit' | 'pipe';
 
 interface Started {
   readonly stdin: Writable | null;
-  /** Id of the command's process, and of its process group. Undefined: it could not be started. */
+  /**
+   * The PID of the command, which is also the id of its process group. Undefined if it could not be
+   * started.
+   */
   readonly id: number | undefined;
   readonly ended: Promise<Ending>;
 }
 
 const LOOK_MS = 50;
-/** On Windows only the command itself can be ended. */
+/** Windows has no process groups, so only the command itself can be terminated there. */
 const HAS_GROUPS = process.platform !== 'win32';
 
 /**
- * Runs a command in a process group of its own, so that signals reach all processes that it starts,
- * and all can be ended. Only processes that leave the group, as daemons do, are not reached.
+ * Runs a command in its own process group, so that signals reach all processes that it starts, and
+ * all of them can be terminated. Only processes that leave the group, as daemons do, escape.
  */
 export class CommandGroup {
   readonly ended: Promise<Ending>;
-  /** Undefined once no process is left, because the system gives out the id again. */
+  /**
+   * The process group id. It is cleared once the group is empty, because the system may reuse it.
+   */
   #id: number | undefined;
   readonly #guard: OrphanGuard;
   #ending: Promise<void> | undefined;
@@ -82,14 +100,14 @@ export class CommandGroup {
     if (this.#id !== undefined) signalGroup(this.#id, signal);
   }
 
-  /** Ends all processes of the group: with SIGTERM, and after `graceMs` with SIGKILL. */
+  /** Terminates all processes of the group with SIGTERM, and after `graceMs` with SIGKILL. */
   end(graceMs: number): Promise<void> {
     return (this.#ending ??= this.#end(graceMs));
   }
 
   /**
-   * Ends processes that the command has left behind. Returns whether there were any. After an
-   * earlier call of `end` it returns false.
+   * Terminates any processes that the command left running, and returns whether there were any.
+   * Returns false if `terminate` was called earlier.
    */
   async endRest(graceMs: number): Promise<boolean> {
     const isLeft = this.#ending === undefined && !(await this.#isGoneWithin(LOOK_MS));
@@ -113,8 +131,8 @@ export class CommandGroup {
   }
 
   /**
-   * Whether a process of the group runs. Zombies do not count: in a container there may be no init
-   * process that removes them.
+   * Whether any process of the group is running. Zombies do not count, because a container may have
+   * no init process to reap them.
    */
   isRunning(): boolean {
     const id = this.#id;
@@ -125,7 +143,10 @@ export class CommandGroup {
     return false;
   }
 
-  /** Without Perl, Ctrl-Z reaches only kvctl, which then stops and continues the command. */
+  /**
+   * Emulates job control when Perl is unavailable. Ctrl-Z then reaches only kvctl, which must stop
+   * and continue the command itself.
+   */
   #followTerminal(onContinue: () => void): void {
     const stop = (): void => {
       this.signal('SIGSTOP');
@@ -170,7 +191,10 @@ async function endOf(child: ChildProcess, file: string): Promise<Ending> {
   }
 }
 
-/** Starts the command in the foreground of the terminal. Undefined if Perl is not installed. */
+/**
+ * Starts the command in the foreground of the terminal. Returns undefined if the Perl helper cannot
+ * run.
+ */
 async function startInTerminal(
   words: readonly string[],
   env: NodeJS.ProcessEnv,
@@ -189,12 +213,17 @@ async function startInTerminal(
   const lines = createInterface({ input: channel })[Symbol.asyncIterator]();
   const first = await lines.next();
   if (first.done === true) return undefined;
+  // The helper's first line is `started PID`.
   const id = Number(first.value.split(' ')[1]);
   const ended = follow(lines, channel, words[0] ?? '', onContinue);
   // Perl must have exited too, so that no zombie remains.
   return { id, stdin: job.stdin, ended: exited.then(() => ended) };
 }
 
+/**
+ * Handles the Perl helper's messages until the command exits: `failed ERRNO`, `stopped` and `ended
+ * STATUS HAD_TERMINAL`. After `stopped`, a newline tells the helper to continue the command.
+ */
 async function follow(
   lines: AsyncIterable<string>,
   channel: Duplex,
@@ -214,10 +243,14 @@ async function follow(
       return failure ?? endingOf(Number(number), hadTerminal === '1');
     }
   }
+  // The helper exited without reporting a status, so report the command as killed.
   return { code: 128 + constants.signals.SIGKILL };
 }
 
-/** Converts the status of waitpid. */
+/**
+ * Decodes a waitpid status. Its low 7 bits are the terminating signal, and its second byte is the
+ * exit code.
+ */
 function endingOf(status: number, hadTerminal: boolean): Ending {
   const signal = status & 0x7f;
   if (signal === 0) return { code: status >> 8 };
@@ -228,7 +261,9 @@ function endingOf(status: number, hadTerminal: boolean): Ending {
   return hadTerminal && fromKeys !== undefined ? { code, interruptedBy: fromKeys } : { code };
 }
 
-/** Uses the exit codes and messages of shells. */
+/**
+ * Describes a command that could not be started, with the exit codes and messages that shells use.
+ */
 function notRun(file: string, errno: string, message: string): Ending {
   if (errno === 'ENOENT') return { code: 127, problem: `${file}: command not found` };
   const why = errno === 'EACCES' ? 'permission denied: it is not executable' : message;
@@ -246,6 +281,9 @@ function hasProcesses(group: number): boolean {
   return readdirSync('/proc').some((pid) => runsIn(group, pid));
 }
 
+/**
+ * Whether the /proc entry `pid` is a process in `group` that is neither a zombie (Z) nor dead (X).
+ */
 function runsIn(group: number, pid: string): boolean {
   if (!/^\d+$/.test(pid)) return false;
   const stat = unlessFails(() => readFileSync(`/proc/${pid}/stat`, 'latin1'));

@@ -1,8 +1,10 @@
 import { CommandFailure, EXIT } from '../output/failure.js';
 
 /**
- * A signal that SIGINT and SIGTERM abort, until it is disposed of. By default their name is the
- * reason. With `once`, a second one ends the process as usual.
+ * Lets a kvctl command shut down cleanly on Ctrl-C. Returns an AbortSignal that SIGINT and SIGTERM
+ * abort, until the result is disposed. `toReason` converts the name of the process signal to the
+ * abort reason, which by default is the name itself. With `once`, repeating the process signal
+ * terminates the process as usual.
  */
 export function interruption(
   listen: 'on' | 'once' = 'on',
@@ -17,6 +19,7 @@ export function interruption(
   };
 }
 
+/** Creates the error for a command that was interrupted, which has exit code 130. */
 export function interrupted(message: string, advice?: string): CommandFailure {
   return new CommandFailure(EXIT.interrupted, 'INTERRUPTED', message, advice);
 }

@@ -1,9 +1,13 @@
+// Makes sure that the child commands of `kvctl lock`, `elect` and `watch --exec` do not outlive
+// kvctl.
+
 import { spawn } from 'node:child_process';
 import type { Socket } from 'node:net';
 
 /**
- * Only the last line of the script's input counts. It has the tenths of a second between SIGTERM
- * and SIGKILL, and then the processes to end. The input ends when kvctl does, for whatever reason.
+ * The watchdog script. It reads lines until its input closes, which happens when kvctl exits for
+ * any reason, and then acts on the last line only. That line holds the grace period between SIGTERM
+ * and SIGKILL in tenths of a second, followed by the ids of the processes to terminate.
  */
 const SCRIPT = `
 while read -r line; do set -- $line; done
@@ -16,8 +20,9 @@ for id; do
 done`;
 
 /**
- * kvctl cannot end its commands when it is killed or crashes. So a shell in a session of its own
- * waits for the end of kvctl, and ends those that still run. Without /bin/sh it does nothing.
+ * kvctl cannot terminate its child commands if it is killed or crashes. This class therefore starts
+ * a watchdog shell in a separate session, which waits for kvctl to exit and terminates any commands
+ * that are still running. Without /bin/sh, it does nothing.
  */
 export class OrphanGuard {
   readonly #ids = new Set<number>();
@@ -33,13 +38,13 @@ export class OrphanGuard {
     this.#input = (shell.stdin as Socket | undefined)?.on('error', () => {}).unref();
   }
 
-  /** As for kill(2), a negative id is that of a process group. */
+  /** Registers a process to terminate. As in kill(2), a negative id denotes a process group. */
   add(id: number): void {
     this.#ids.add(id);
     this.#tell();
   }
 
-  /** Call this when the process has ended, because the system gives out its id again. */
+  /** Unregisters a process. Call this once it has exited, because the system may reuse its id. */
   delete(id: number): void {
     if (this.#ids.delete(id)) this.#tell();
   }

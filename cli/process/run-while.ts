@@ -1,3 +1,6 @@
+// The shared logic of `kvctl lock` and `kvctl elect`: waiting for a lock or leadership (a "lease"),
+// running a child command while it is held, and releasing it.
+
 import { KvError } from '../../src/core/errors.js';
 import type { Kv, Leadership, Lock } from '../../src/index.js';
 import { CommandGroup } from './command-group.js';
@@ -9,13 +12,14 @@ import { whyWaiting } from '../output/lease-view.js';
 
 /** A lock or leadership that this process holds. */
 export interface HeldLease {
-  /** For messages: `lock jobs`. */
+  /** Names the lease in messages, as in `lock jobs`. */
   readonly what: string;
+  /** The fencing token, which increases with each holder. */
   readonly token: string;
   /** Aborted when the lock or leadership is lost. */
   readonly signal: AbortSignal;
   isHeld(): boolean;
-  /** Releases it. Resolves with false if it had been lost before. */
+  /** Releases the lease. Resolves with false if it had already been lost. */
   giveUp(): Promise<boolean>;
 }
 
@@ -27,14 +31,14 @@ function heldOf(what: string, lease: Lock | Leadership): HeldLease {
 const PASSED_ON: readonly NodeJS.Signals[] = ['SIGINT', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2'];
 
 /**
- * Runs a command while a lock or leadership is held. Releases it once the command and all processes
- * that it started have ended, because any of them may rely on it.
+ * Runs a command while a lease is held. Releases the lease only after the command and all processes
+ * that it started have exited, because any of them may rely on it.
  *
- * Signals are passed on to all of them. They are ended with SIGTERM, and after `graceMs` with
- * SIGKILL, in three cases: kvctl gets SIGTERM, the lock is lost, or the command leaves processes
- * behind.
+ * Signals are forwarded to all of these processes. They are terminated with SIGTERM, and after
+ * `graceMs` with SIGKILL, in three cases: kvctl receives SIGTERM, the lease is lost, or the command
+ * exits and leaves processes running.
  *
- * Resolves with the exit code of the command, or with {@link EXIT.lost} if the lock was lost.
+ * Resolves with the command's exit code, or with {@link EXIT.lost} if the lease was lost.
  */
 export async function runWhile(
   held: HeldLease,
@@ -53,11 +57,13 @@ export async function runWhile(
   for (const signal of PASSED_ON) process.on(signal, passOn);
   process.on('SIGTERM', end);
   held.signal.addEventListener('abort', onLost, { once: true });
-  // The handlers come first. A signal without one would end kvctl, and leave the command running.
+  // The handlers are installed before the command starts. An unhandled signal would kill kvctl and
+  // leave the command running.
   const starting: Promise<CommandGroup> = CommandGroup.start(words, {
     environment,
     guard: new OrphanGuard(graceMs),
-    // While the command was stopped, the lock may have expired. Then the command must not run on.
+    // The lease may have expired while the command was stopped by Ctrl-Z. If so, the command must
+    // not continue.
     onContinue: () => held.isHeld() || end(),
   });
   if (held.signal.aborted) onLost();
@@ -68,8 +74,8 @@ export async function runWhile(
     if (await group.endRest(graceMs))
       note(`warning: ended processes that ${words[0]} had left running`);
     const isKept = await release(held);
-    // Without kvctl, Ctrl-C would have ended the script around the command too. The terminal sent
-    // it to the command alone, so it is repeated here for our own process group.
+    // Without kvctl in between, Ctrl-C would also have interrupted the calling script. The terminal
+    // sent it only to the command, so repeat it for kvctl's own process group (PID 0).
     if (interruptedBy !== undefined) process.kill(0, interruptedBy);
     return isKept ? code : EXIT.lost;
   } finally {
@@ -79,12 +85,13 @@ export async function runWhile(
   }
 }
 
-/** After this time, people are told what kvctl is waiting for. */
+/** After waiting this long, kvctl tells the user what it is waiting for. */
 const TELL_AFTER_MS = 1_000;
 
 /**
- * Waits for a lock or leadership, and calls `use` with it. SIGINT and SIGTERM end the wait with exit
- * code 130; later they abort the signal of `use`. If the wait is long, says who holds `key`.
+ * Waits for a lease with `acquire`, and calls `use` with it. During the wait, SIGINT and SIGTERM
+ * fail the command with exit code 130. Afterward, they abort the signal that is passed to `use`. If
+ * the wait is long, it prints who holds the lease, whose record is at `key`.
  */
 export async function onceHeld(
   kv: Kv<Uint8Array>,
@@ -116,8 +123,8 @@ export async function onceHeld(
 }
 
 /**
- * Releases the lock or leadership. Resolves with false if it was lost before. If the release fails,
- * it expires by itself after --ttl.
+ * Releases the lease. Resolves with false if it had already been lost. If the release fails, this
+ * prints a warning, and the lease expires after --ttl.
  */
 export async function release(held: HeldLease): Promise<boolean> {
   try {

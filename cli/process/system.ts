@@ -2,7 +2,10 @@
 import { readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-/** Undefined if `action` throws. With `code`, an error that has another code is thrown on. */
+/**
+ * Returns the result of `action`, or undefined if it throws. If `code` is given, errors with any
+ * other code are rethrown.
+ */
 export function unlessFails<T>(action: () => T, code?: string): T | undefined {
   try {
     return action();
@@ -16,7 +19,9 @@ export function readIfThere(file: string): string | undefined {
   return unlessFails(() => readFileSync(file, 'utf8'), 'ENOENT');
 }
 
-/** Asks `holds` every `everyMs` until it is true. False if `limitMs` passes first. */
+/**
+ * Polls `condition` every `intervalMs` until it is true. Returns false if `timeoutMs` passes first.
+ */
 export async function holdsWithin(
   limitMs: number,
   everyMs: number,
@@ -30,7 +35,10 @@ export async function holdsWithin(
   return true;
 }
 
-/** The fields of /proc/PID/stat from the third on. The second may contain spaces and parentheses. */
+/**
+ * Splits the text of /proc/PID/stat into fields, starting with the third (the process state). The
+ * second field, the command name, is skipped because it may contain spaces and parentheses.
+ */
 export function procStatFields(stat: string): string[] {
   return stat.slice(stat.lastIndexOf(')') + 2).split(' ');
 }

@@ -1,19 +1,29 @@
-// The status of waitpid. Perl's usual $? does not show that the command was stopped.
+// The job-control helper with which `command-group.ts` starts the child command of `kvctl lock`,
+// `elect` or `watch --exec` when kvctl runs in a terminal.
+
+// Perl's variable for the raw waitpid status. The usual $? does not show that a command was
+// stopped.
 const STATUS = '${^CHILD_ERROR_NATIVE}';
 
 /**
- * A Perl script that runs a command as a job in the foreground of the terminal, as interactive
- * shells do. Node.js cannot do this, because it has no tcsetpgrp. Perl comes with Debian and macOS.
+ * A Perl script that runs a command as the terminal's foreground job, as interactive shells do.
+ * Node.js cannot do this, because it has no tcsetpgrp. Perl ships with Debian and macOS.
  *
  * The command has its own process group, so the kernel sends Ctrl-C and Ctrl-Z to it and not to
- * kvctl. When the command stops or ends, the script takes the terminal back, so that the shell can
- * go on. When the command stops, kvctl must stop too, or the shell would keep waiting.
+ * kvctl. When the command stops or exits, the script returns the terminal to kvctl's process group,
+ * so that the user's shell can continue. When the command stops, the script stops that group too,
+ * or the shell would keep waiting for kvctl.
  *
- * The script writes lines to kvctl on file descriptor 3:
- *   `started PID`
- *   `failed ERRNO`: the command could not be run
- *   `stopped`: kvctl answers with a byte when the command may continue
- *   `ended STATUS HAD_TERMINAL`: with the status of waitpid
+ * The script writes these lines to kvctl on file descriptor 3:
+ *
+ * - `started PID`: the command's process was created.
+ * - `failed ERRNO`: the command could not be executed.
+ * - `stopped`: the command was stopped. kvctl responds with one byte when it may continue.
+ * - `ended STATUS HAD_TERMINAL`: the command exited with this waitpid status. HAD_TERMINAL is 1 if
+ *   it was in the foreground.
+ *
+ * In the script, `$own` is kvctl's process group, and `has(GROUP)` tests whether a group is in the
+ * foreground.
  */
 export const TERMINAL_JOB = String.raw`
 use strict;

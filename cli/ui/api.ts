@@ -1,35 +1,42 @@
-// What the page and its server say to each other. Each call is `POST /api/NAME` with JSON. The
-// server sends nothing unasked, so a page that does not ask costs the nodes nothing.
+// The API between the web console's page (in the browser) and its server (`kvctl ui`). Each call is
+// `POST /api/NAME` with a JSON body. The server never pushes data, so the nodes do no work for the
+// console unless a page is polling.
 //
-// This file is compiled for both sides, so it may use types of neither Node.js nor the browser.
+// This file is compiled for both sides, so it must not use Node.js or browser types.
 
 import type { Consistency } from '../../src/core/quorums/consistency.js';
 import type { ToleranceRow, Staleness } from '../admin/view-types.js';
 
-/** How often a visible page asks. With the time for the answer, a change shows within a second. */
+/** How often a visible page polls. Including response time, a change shows within a second. */
 export const EVERY_MS = 800;
 
+/** The input and output of each call, by name. */
 export interface Calls {
   cluster: (input: object) => ClusterOverview;
   fault: (input: { fault: Fault }) => void;
+  /** Turns the demo traffic on or off. */
   load: (input: { on: boolean }) => void;
   keys: (input: { prefix: KeyText; from: KeyText; via: string }) => KeyPage;
+  /** Compares the record that each replica stores for a key. */
   copies: (input: { key: KeyText }) => Copies;
-  /** What one replica holds. Repairs nothing. */
+  /** Reads the value that one replica stores, without read repair. */
   value: (input: {
     key: KeyText;
     node: string;
     maxBytes?: number | undefined;
   }) => SeenValue & { base64: string };
   get: (input: KeyTarget) => RequestResult;
-  /** `ttl` is a duration, or `never`. If it is empty, the expiry stays as it was seen. */
+  /** `ttl` is a duration or `never`. If it is empty, the key keeps the expiry in `seen`. */
   put: (input: KeyTarget & { seen: SeenValue; base64: string; ttl: string }) => RequestResult;
   delete: (input: KeyTarget & { seen: SeenValue }) => RequestResult;
+  /** Returns the state of the staleness probe, which measures how often reads are stale. */
   probe: (input: object) => ProbeState;
   startProbe: (input: { seconds: number }) => ProbeState;
   stopProbe: (input: object) => ProbeState;
+  /** Lists the slowest recent requests, or the failed ones. */
   requests: (input: { failed: boolean }) => Gathered<RequestRow>;
   log: (input: { node: string; text: string; warningsOnly: boolean }) => Gathered<LogRow>;
+  /** Returns the spans of a trace, and its total duration as `wholeMs`. */
   trace: (input: { id: string }) => Gathered<SpanRow> & { wholeMs: number };
 }
 
@@ -40,19 +47,19 @@ export type CallOutput<N extends Name> = ReturnType<Calls[N]>;
 /** The bytes of a key or prefix, percent-encoded: see key-text.ts. */
 export type KeyText = string;
 
-/** The body of every answer that is not a success. */
+/** The body of every error response. */
 export interface Failure {
   readonly code: string;
   readonly message: string;
   readonly advice: string;
-  /** `unknown`: it may have taken effect. */
+  /** Is `unknown` if the request may have taken effect despite the error. */
   readonly outcome: string;
 }
 
-/** Rows from all nodes. */
+/** Table rows collected from all nodes. */
 export interface Gathered<Row> {
   readonly rows: readonly Row[];
-  /** For example, which members did not answer. */
+  /** For example, which members did not respond. */
   readonly warnings: readonly string[];
 }
 
@@ -61,11 +68,13 @@ export interface ClusterOverview {
   readonly replication: number;
   readonly tolerance: readonly ToleranceRow[];
   readonly readOnly: boolean;
-  /** Set for the local cluster, which can be made to fail. */
+  /** Is set only for the local development cluster, which supports fault injection. */
   readonly local: { readonly isLoaded: boolean } | undefined;
+  /** A one-line summary of the cluster's health. */
   readonly verdict: string;
+  /** The problems that `kvctl doctor` would report. Those without `fails` are warnings. */
   readonly findings: readonly { fails?: boolean; sentence: string; advice: string }[];
-  /** A member change or an upgrade in progress, in sentences. */
+  /** Sentences that describe a membership change or an upgrade in progress. */
   readonly underWay: readonly string[];
   readonly nodes: readonly NodeRow[];
   readonly partitions: readonly Partition[];
@@ -76,11 +85,12 @@ export interface NodeRow {
   readonly id: string;
   readonly zone: string;
   readonly address: string;
-  /** The state that it reports, `unreachable`, or what has become of a local process. */
+  /** The state that the node reports, `unreachable`, or a local process state such as `killed`. */
   readonly state: string;
   readonly reason: string;
   readonly answers: boolean;
   readonly release: string | undefined;
+  /** The offset of the node's clock. */
   readonly offsetMs: number | undefined;
   readonly keys: number | undefined;
   readonly requestsPerSecond: number | undefined;
@@ -89,44 +99,48 @@ export interface NodeRow {
   readonly putP99Ms: number | undefined;
   readonly hints: number | undefined;
   readonly memoryBytes: number | undefined;
-  /** What was injected, such as `cut off from n1 and n2`. */
+  /** Descriptions of the injected faults, such as `cut off from n1 and n2`. */
   readonly faults: readonly string[];
-  /** The round trip in ms to each member that it reaches, by id. */
+  /** The round-trip time in ms to each member that this node can reach, by member id. */
   readonly links: Readonly<Record<string, number>>;
 }
 
+/** Whether the replicas of one partition (a hash range of keys) store the same data. */
 export interface Partition {
   /** `changing`: the replicas differ, but writes in flight may explain that. */
   readonly state: 'equal' | 'changing' | 'differs' | 'unknown';
-  /** The replicas that were compared, in groups that hold the same. */
+  /** The ids of the replicas that were compared, grouped by identical data. */
   readonly groups: readonly (readonly string[])[];
+  /** The ids of the replicas that reported no digest, and so were not compared. */
   readonly silent: readonly string[];
-  /** Changes when a replica's data or connections do. Until then, the page reads no key again. */
+  /** Changes when a replica's data or connections do. The page then reloads the keys it shows. */
   readonly fingerprint: number;
 }
 
-/** The whole cluster at one time. Null: not known. */
+/** Cluster-wide metrics at one point in time, for the charts. Null means unknown. */
 export interface Sample {
   readonly atMs: number;
   readonly requests: number | null;
   readonly errors: number | null;
   readonly p99Ms: number | null;
   readonly hints: number | null;
+  /** The number of partitions whose replicas differ. */
   readonly differing: number | null;
 }
 
+/** A fault to inject or undo. `cut` isolates a node, and `up` starts all stopped nodes. */
 export type Fault =
   | { kind: 'kill' | 'start' | 'pause' | 'resume' | 'cut'; node: string }
   | { kind: 'delay' | 'skew'; node: string; ms: number }
   | { kind: 'heal' | 'up' };
 
-/** For a costly answer: the page waits `restMs` before it asks again, however fast keys change. */
+/** An expensive response. The page waits `restMs` before it repeats the call. */
 export interface Paced {
   readonly restMs: number;
 }
 
 export interface KeyPage extends Paced {
-  /** The node whose view this is. */
+  /** The id of the node that listed the keys. */
   readonly via: string;
   readonly rows: readonly KeyRow[];
   /** The `from` of the next page. */
@@ -135,13 +149,14 @@ export interface KeyPage extends Paced {
 
 export interface KeyRow {
   readonly key: KeyText;
-  /** Undefined if the row stands for all keys that begin with `key`. */
+  /** Is undefined if the row is a folder, which stands for all keys that begin with `key`. */
   readonly version: VersionParts | undefined;
   readonly expiresAtMs?: number | undefined;
 }
 
+/** A record's version: a hybrid logical clock timestamp and a writer id. */
 export interface VersionParts {
-  /** Sorts as versions do. */
+  /** The formatted version. These strings sort in version order. */
   readonly text: string;
   readonly wallMs: number;
   readonly counter: number;
@@ -150,6 +165,7 @@ export interface VersionParts {
 
 export interface Copies extends Paced {
   readonly partition: number;
+  /** A sentence that explains which copy wins. */
   readonly why: string;
   readonly differ: boolean;
   readonly copies: readonly HeldCopy[];
@@ -158,14 +174,16 @@ export interface Copies extends Paced {
 export interface HeldCopy {
   readonly node: string;
   readonly holds: 'value' | 'expired' | 'tombstone' | 'nothing' | 'unknown';
+  /** Why the replica's copy is unknown. */
   readonly reason: string;
+  /** Whether this is the newest copy. */
   readonly wins: boolean;
   readonly version: VersionParts | undefined;
   readonly expiresAtMs: number | undefined;
   readonly bytes: number;
 }
 
-/** The value that was on the screen. A write is refused if a replica holds a newer one. */
+/** The value that the user last saw. A write is rejected if a replica stores a newer one. */
 export interface SeenValue {
   readonly found: boolean;
   readonly version?: string | undefined;
@@ -175,11 +193,11 @@ export interface SeenValue {
 export interface KeyTarget {
   key: KeyText;
   level: Consistency;
-  /** The node that coordinates. Empty: a replica of the key. The LOCAL levels count its zone. */
+  /** The coordinator's id, or empty for any replica of the key. LOCAL levels use its zone. */
   via: string;
 }
 
-/** What became of one request of a person. */
+/** The result of a get, put or delete that the user made in the console. */
 export interface RequestResult {
   readonly operation: 'get' | 'put' | 'delete';
   readonly level: Consistency;
@@ -188,15 +206,16 @@ export interface RequestResult {
   readonly failure?: Failure | undefined;
   /** The version that was written or read. */
   readonly version?: VersionParts | undefined;
-  /** The start of the value that a get has read. Undefined if the key is absent. */
+  /** The beginning of the value that a get read, or undefined if the key is absent. */
   readonly preview?: string | undefined;
   /** Whether a newer version hides this write. */
   readonly isShadowed?: boolean | undefined;
   readonly receipt?: ReceiptRows | undefined;
-  /** Set if the nodes show its trace to this identity. */
+  /** Is set if the nodes let the console's identity read the request's trace. */
   readonly traceId?: string | undefined;
 }
 
+/** How many replicas a request needed, how many responded, and the result from each. */
 export interface ReceiptRows {
   readonly needed: number;
   readonly answered: number;
@@ -209,10 +228,10 @@ export interface ReceiptRows {
 }
 
 export interface ProbeState {
-  /** Undefined before the first run. */
+  /** The results of the current or last run, or undefined before the first run. */
   readonly run: Staleness | undefined;
   readonly isRunning: boolean;
-  /** 0 to 1. */
+  /** The completed fraction of the run, from 0 to 1. */
   readonly progress: number;
   readonly startedAtMs: number;
   readonly failure: Failure | undefined;
@@ -224,6 +243,7 @@ export interface RequestRow {
   readonly operation: string;
   readonly level: string;
   readonly key: KeyText;
+  /** The coordinator's id. */
   readonly through: string;
   readonly waitedFor: readonly string[];
   readonly details: string;
@@ -243,8 +263,10 @@ export interface SpanRow {
   readonly label: string;
   readonly node: string;
   readonly depth: number;
+  /** The span's start, relative to the start of the trace. */
   readonly fromMs: number;
   readonly tookMs: number;
+  /** Whether the span waits for a call to another node. */
   readonly isCall: boolean;
   readonly error: string;
 }

@@ -1,3 +1,6 @@
+// Implements the web console's API (api.ts) on the server: validates the input of each call,
+// enforces read-only mode, and passes the call to its handler.
+
 import * as v from 'valibot';
 import { CONSISTENCY_LEVELS } from '../../src/core/quorums/consistency.js';
 import { parseVersion } from '../../src/core/records/version.js';
@@ -15,10 +18,10 @@ import type { ProbeRunner } from './probe-runner.js';
 import { logRows, requestRows, traceRows } from './recent-past.js';
 import type { Dispatch } from './server.js';
 
-/** What `npm run cluster -- ui` adds to the console: the processes of the nodes. */
+/** Control over the node processes. Only `npm run cluster -- ui` provides it. */
 export interface LocalCluster {
   inject(fault: Fault): Promise<void>;
-  /** By node id: `paused`, `killed` and so on. Nodes that run are left out. */
+  /** Maps the id of each node that is not running to its process state, such as `paused`. */
   halted(): ReadonlyMap<string, string>;
 }
 
@@ -30,6 +33,7 @@ interface Parts {
   readonly readOnly: boolean;
 }
 
+/** Whether a call changes anything, the schemas of its input fields, and its implementation. */
 type Handler<N extends Name> = readonly [
   effect: 'reads' | 'changes',
   fields: { [F in keyof CallInput<N>]-?: v.GenericSchema<unknown, CallInput<N>[F]> },
@@ -64,12 +68,13 @@ const maxBytes = v.optional(between(0, 2 ** 30));
 const logFilter = { node: text, text, warningsOnly: v.boolean() };
 const traceId = v.pipe(text, v.regex(/^[\da-f]{32}$/i, 'must be 32 hexadecimal digits'));
 
-/** All calls of api.ts: whether each changes something, what it takes, and who answers it. */
+/** Creates the function through which the HTTP server dispatches every call. */
 export function consoleCalls({ watch, load, probe, local, readOnly }: Parts): Dispatch {
   const localOnly = (): LocalCluster => {
     if (local !== undefined) return local;
     throw refusal('FORBIDDEN', 'only the console of the local cluster has faults and load');
   };
+  // Log lines that were already fetched are cached between calls.
   const knownLines: KnownEvents = new Map();
   const state = async () => ({
     ...clusterState(await watch.look(), local?.halted() ?? new Map()),

@@ -1,3 +1,6 @@
+// Converts the nodes' status reports into the overview and chart data that the web console shows.
+// It reuses the logic of `kvctl doctor`, `top` and `cluster status`.
+
 import { deltaOf, quantileMs, sum } from '../../src/observe/histogram.js';
 import { findingsOf } from '../admin/findings/findings.js';
 import { lately, running, type Look, type SeenMember } from '../admin/look.js';
@@ -10,14 +13,17 @@ import { reaches } from '../admin/peers.js';
 import { formatTolerance } from '../admin/tolerance/tolerance-view.js';
 import { reportLiveTolerance } from '../admin/tolerance/unavailable-nodes.js';
 
-/** What `doctor`, `top` and `cluster status` say about this look. */
+/**
+ * Builds the overview. `halted` maps the id of each local node that is not running to its process
+ * state, such as `paused`.
+ */
 export function clusterState(
   watched: Look & Pick<ClusterOverview, 'partitions' | 'history'>,
   halted: ReadonlyMap<string, string>,
 ): Omit<ClusterOverview, 'readOnly' | 'local'> {
   const { cluster, partitions, history } = watched;
   const look = { cluster, nodes: watched.nodes.map((node) => without(halted, node)) };
-  // Doctor can only guess why a node is silent. For a local process, the cause is known.
+  // Doctor can only guess why a node does not respond. For a local process, the cause is known.
   const stopped = Array.from(halted, ([id, state]) => ({
     fails: true,
     sentence: `${id} ${state === 'died' ? 'has' : state === 'paused' ? 'is' : 'was'} ${state}.`,
@@ -36,7 +42,7 @@ export function clusterState(
   };
 }
 
-/** The node as it will be seen once everybody has noticed that these processes are halted. */
+/** Returns the node's status as it will be once all nodes have noticed the halted processes. */
 function without(halted: ReadonlyMap<string, string>, node: SeenMember): SeenMember {
   if (halted.size === 0) return node;
   if (node.report === undefined || halted.has(node.id)) return { ...node, report: undefined };
@@ -73,6 +79,7 @@ function faultsOf({ report }: SeenMember): readonly string[] {
   ].filter((fault) => fault !== false);
 }
 
+/** Describes the membership change in progress, if any, and what it is waiting for. */
 function memberChangeLines(look: Look): string[] {
   const changing = running(look).flatMap(({ id, report: { memberChange } }) =>
     memberChange?.change ? { id, ...memberChange } : [],
@@ -87,7 +94,7 @@ function memberChangeLines(look: Look): string[] {
   return [[`Members are changing: ${changing[0].change}.`, ...waits.slice(0, 3)].join(' ')];
 }
 
-/** The figures of `kvctl top`, for the whole cluster. */
+/** Computes one point of the charts: the metrics of `kvctl top`, for the whole cluster. */
 export function sampleOf({ nodes }: Look, partitions: readonly Partition[]): Sample {
   const rows = nodes.map(rowOf);
   const total = (field: 'requestsPerSecond' | 'errorsPerSecond' | 'hints') => {
@@ -111,7 +118,7 @@ export function sampleOf({ nodes }: Look, partitions: readonly Partition[]): Sam
   };
 }
 
-/** The whole history travels with each answer, so its numbers are kept short. */
+/** Rounds to two decimals. Every response carries the whole history, so numbers are kept short. */
 function rounded(figure: number): number {
   return Math.round(figure * 100) / 100;
 }

@@ -11,53 +11,64 @@ import { sampleOf } from './cluster-state.js';
 import { comparePartitions } from './partition-map.js';
 import { reachedBy } from '../admin/peers.js';
 
-/** A node that takes longer to answer is shown as before, so that it holds up no other. */
+/** If a node takes longer to respond, its previous status is used, so it delays no others. */
 const WAIT_MS = 200;
-/** How often a node is asked for what seldom changes: its limits, and its hot keys. */
+/** How often to fetch what rarely changes: a node's member list, limits and hot keys. */
 const SELDOM_MS = 10_000;
 const HISTORY_MS = 180_000;
 
-/** One look at the cluster, with what follows from the looks before it. */
+/** The result of one poll, plus what is derived from earlier polls. */
 interface Watched extends Look {
-  /** On the monotonic clock. */
+  /** When the poll started, on the monotonic clock. */
   readonly atMs: number;
   readonly partitions: readonly Partition[];
   readonly history: readonly Sample[];
 }
 
+/**
+ * A node's latest status, plus its cluster description (`welcome`) and its slow requests and hot
+ * keys (`slow`). Those two were fetched at `describedAtMs`.
+ */
 type Heard = StatusAnswer &
   Pick<SeenMember, 'welcome' | 'slow'> & { readonly describedAtMs?: number };
 
-/** Looks at all members when a page asks. However many pages ask, they share the looks. */
+/**
+ * Polls the status of all members for the web console's server. It has no timer: it polls only when
+ * a page requests data, and all open pages share the results.
+ */
 export class ClusterWatch {
   #last: Watched | undefined;
   #looking: Promise<Watched> | undefined;
   #isExpired = false;
-  /** By endpoint. */
+  /** The latest response from each node, by endpoint. */
   readonly #heard = new Map<string, Heard>();
+  /** The status calls in flight, by endpoint. */
   readonly #asking = new Map<string, Promise<Heard>>();
 
   constructor(readonly settings: Settings) {}
 
-  /** The last look, unless no page has asked for some time. */
+  /** The latest result, or undefined if no page has polled recently. */
   get current(): Watched | undefined {
     const last = this.#last;
     return last && performance.now() - last.atMs < 5 * EVERY_MS ? last : undefined;
   }
 
-  /** A look that is good enough to choose nodes by. */
+  /** Returns a status that is recent enough for choosing nodes, and polls only if there is none. */
   async recent(): Promise<Watched> {
     return this.current ?? this.look();
   }
 
-  /** Rejects if no node has ever answered, or if all refuse the identity. */
+  /**
+   * Polls all members, unless that was just done. Rejects if no node has ever responded, or if all
+   * reject the console's identity.
+   */
   async look(): Promise<Watched> {
     const last = this.#last;
     if (last && !this.#isExpired && performance.now() - last.atMs < 0.8 * EVERY_MS) return last;
     return (this.#looking ??= this.#lookAgain().finally(() => (this.#looking = undefined)));
   }
 
-  /** Something was changed, so the next page that asks gets a new look. */
+  /** Makes the next `poll` query the nodes again. Called after the user has changed something. */
   expire(): void {
     this.#isExpired = true;
   }
@@ -78,7 +89,7 @@ export class ClusterWatch {
       return Promise.all(cluster.members.map((member) => search.find(member)));
     };
     const found = await find(known);
-    // The answers may have named a new member.
+    // The responses may contain a newer member list.
     const newest = this.#newestList() ?? known;
     const nodes = newest === known ? found : await find(newest);
     for (const endpoint of this.#heard.keys())
@@ -96,7 +107,10 @@ export class ClusterWatch {
     return (this.#last = { ...look, atMs, partitions, history: [...kept, sample] });
   }
 
-  /** The newest member list. A node of another cluster counts only if none of this one answers. */
+  /**
+   * Returns the newest member list. A node of another cluster counts only if no node of this one
+   * responds.
+   */
   #newestList(): Welcome | undefined {
     const last = this.#last?.cluster;
     const lists = [...this.#heard.values()].flatMap(({ welcome }) => welcome ?? []);
@@ -107,6 +121,7 @@ export class ClusterWatch {
     return newestFirst[0] ?? last;
   }
 
+  /** Queries a node, or joins the call in flight. Falls back to its last response if it is slow. */
   #ask(endpoint: string): Promise<Heard> {
     const asking =
       this.#asking.get(endpoint) ??
@@ -127,6 +142,7 @@ export class ClusterWatch {
     try {
       return await withNode(endpoint, this.settings, async (node) => {
         const report = await node.status({ partitionDigests: true, brief: true });
+        // The writer id changes when a node restarts, which makes its previous report obsolete.
         const before = old?.report?.writer === report.writer ? old.report : undefined;
         const heard = {
           ...(before && old),
@@ -139,7 +155,7 @@ export class ClusterWatch {
           before?.clusterIdentity === report.clusterIdentity &&
           before.memberChange?.listVersion === report.memberChange?.listVersion;
         if (isSame && nowMs - (old?.describedAtMs ?? 0) < SELDOM_MS) return heard;
-        // Only an admin is told of hot keys. The findings do without them.
+        // Only an admin may read hot keys. The findings can be computed without them.
         const [welcome, slow] = await Promise.all([
           node.describe(),
           old?.report?.load && node.slow().catch(() => undefined),
@@ -153,8 +169,9 @@ export class ClusterWatch {
 }
 
 /**
- * The member with this id. Without an id: the first of `among` that serves and reaches most others.
- * The page names nodes only by id, so it cannot make the console connect anywhere else.
+ * Returns the member with the given id. If `id` is empty, returns the serving candidate that is
+ * connected to the most other nodes. The page names nodes only by id, so it cannot make the console
+ * connect anywhere else.
  */
 export function chooseNode({ nodes }: Look, id: string, among = nodes): SeenMember {
   const fitting = id === '' ? servingAmong(among) : nodes.filter((each) => each.id === id);

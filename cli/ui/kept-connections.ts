@@ -4,15 +4,15 @@ import type { Settings } from '../options/settings.js';
 const IDLE_MS = 5_000;
 
 /**
- * A handshake costs a node more than a status, so connections stay open while they are in use. An
- * open one is pinged, so it is closed when nobody has asked for a while.
+ * Caches the web console's connections to the nodes, because a handshake costs a node more than a
+ * status call. An open connection is pinged, so idle ones are closed.
  */
 export class KeptConnections {
   readonly #open = new Map<string, { client: UnaryClient; idle: NodeJS.Timeout }>();
 
   constructor(private readonly identity: Settings['identity']) {}
 
-  /** The connection is good for calls that begin at once. */
+  /** Returns a connection to use immediately. Do not store it, because it is closed when idle. */
   readonly get = (endpoint: string, timeoutMs: number): UnaryClient => {
     const name = `${endpoint} ${timeoutMs}`;
     const kept = this.#open.get(name) ?? {

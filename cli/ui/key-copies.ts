@@ -1,3 +1,5 @@
+// The web console's `copies` and `value` calls, which show what each replica stores for one key.
+
 import { bufferOf } from '../../src/core/bytes.js';
 import { KvError } from '../../src/core/errors.js';
 import { formatVersion, type Version } from '../../src/core/records/version.js';
@@ -15,17 +17,18 @@ import { keyBytes } from './key-text.js';
 import { reaches } from '../admin/peers.js';
 
 /**
- * A node that has not noticed a cut yet would wait for the other side until the call's deadline. So
- * it is told to wait only this long. A short deadline would do the same, but fail on a busy machine.
- * Nodes before 0.3.0 do not know this limit.
+ * How long a node may wait for replicas across a network partition. A node that has not noticed the
+ * partition yet would otherwise wait until the call's deadline. A short deadline would have the
+ * same effect, but would fail on a busy machine. Nodes before 0.3.0 ignore this limit.
  */
 const ACROSS_CUT_MS = 500;
-/** To compare copies, nodes send whole values. An open key may cost them at most this rate. */
+/** Nodes send entire values to compare them. Showing a key may cost them at most this rate. */
 const BYTES_PER_MS = 500;
 
 /**
- * What each replica holds. In a network partition no node sees all copies, but the console may
- * reach both sides. So copies that one node cannot get are asked for where they are.
+ * Returns the record that each replica stores. During a network partition no node sees all copies,
+ * but the console may reach both sides. It therefore queries directly those replicas that the
+ * chosen node cannot reach.
  */
 export async function copiesOf(watch: ClusterWatch, input: CallInput<'copies'>): Promise<Copies> {
   const key = keyBytes(input.key);
@@ -34,6 +37,7 @@ export async function copiesOf(watch: ClusterWatch, input: CallInput<'copies'>):
   const nearest = chooseNode(look, '', replicas);
   const others = replicas.filter(({ id }) => id !== nearest.id);
   const apart = others.filter(({ id, report }) => !report || !reaches(nearest, id));
+  // The short wait is safe only if all round trips are much shorter than it.
   const isNear = replicas.every(({ roundTripMs = 0 }) => roundTripMs < ACROSS_CUT_MS / 4);
   const waitMs = apart.length > 0 && isNear ? ACROSS_CUT_MS : Infinity;
   const explain = (node: UnaryClient) => node.explain(key, waitMs);
@@ -63,7 +67,10 @@ export async function copiesOf(watch: ClusterWatch, input: CallInput<'copies'>):
   };
 }
 
-/** A node that is a replica answers a get at ONE from its own copy, unless that is slow or damaged. */
+/**
+ * Reads one replica's value. A replica serves a get at ONE from its own copy unless that is slow or
+ * damaged, so the receipt is checked for which replica responded.
+ */
 export async function valueOn(watch: ClusterWatch, input: CallInput<'value'>) {
   const { id, endpoint } = chooseNode(await watch.recent(), input.node);
   const { found, value, version, expiresAtMs, receipt } = await withNode(
@@ -82,7 +89,7 @@ export async function valueOn(watch: ClusterWatch, input: CallInput<'value'>) {
   };
 }
 
-/** The answers of those replicas that give one. Throws if none does. */
+/** Calls all reachable replicas and returns the successful responses. Throws if there are none. */
 export async function askReplicas<T>(
   settings: Settings,
   replicas: readonly SeenMember[],

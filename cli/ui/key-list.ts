@@ -10,20 +10,21 @@ import { keyBytes, keyText } from './key-text.js';
 const PAGE_ROWS = 50;
 /** Bounds the work for one page. A large folder costs one scan, and many deleted keys several. */
 const MAX_SCANS = 16;
-/** Deleted keys count towards the limit of a scan. After a scan without a live key, it is this. */
+/** The scan limit after a scan that found no live key. Deleted keys count toward the limit. */
 const LIMIT_AMONG_DELETED = 1_000;
 /**
- * The browser reloads the list whenever keys change. To spare the node, the browser must first rest
- * this many times as long as the node has worked on the list.
+ * The browser reloads the list whenever keys change. To limit the load, it must first wait this
+ * many times as long as the node spent on the list.
  */
 const REST_PER_WORK = 50;
 const MAX_REST_MS = 15_000;
 
 /**
- * Lists a page of the keys below a prefix, as a file browser does. Below `user/`, the keys
- * `user/1`, `user/eu/2` and `user/eu/3` make two rows: the key `user/1` and the folder `user/eu/`.
+ * Lists a page of the keys under a prefix for the web console, as a file browser does. Under
+ * `user/`, the keys `user/1`, `user/eu/2` and `user/eu/3` make two rows: the key `user/1` and the
+ * folder `user/eu/`.
  *
- * Scans read at ONE. A higher level would repair the differences that the console is there to show.
+ * Scans read at ONE. A higher level would repair the differences that the console is meant to show.
  */
 export async function listKeys(
   watch: ClusterWatch,
@@ -35,7 +36,7 @@ export async function listKeys(
   const prefix = keyBytes(input.prefix);
   const end = prefixEnd(prefix) ?? NO_BYTES;
   const rows: KeyRow[] = [];
-  // All keys before `from` are dealt with. Each row moves it past its key, or its whole folder.
+  // All keys before `from` have been listed. Each row moves it past its key or its entire folder.
   let from = higherOf(keyBytes(input.from), prefix);
   // One key more than the page has rows: the next page begins with that key.
   let limit = PAGE_ROWS + 1;

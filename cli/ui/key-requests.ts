@@ -1,3 +1,6 @@
+// The web console's `get`, `put` and `delete` calls. Each sends one traced request through the node
+// that the user chose, and reports how each replica responded (the receipt).
+
 import { randomBytes } from 'node:crypto';
 import { KvError } from '../../src/core/errors.js';
 import { checkKey, checkValue, DEFAULT_LIMITS } from '../../src/core/limits.js';
@@ -26,7 +29,7 @@ const PREVIEW_CHARACTERS = 200;
 type Result = Pick<RequestResult, 'version' | 'preview' | 'isShadowed' | 'failure'> & {
   readonly receipt?: Receipt | undefined;
 };
-/** `nowMs` tells the time on the clock of the node. */
+/** Sends a request to a node. `nowMs` returns the current time on that node's clock. */
 type Send<T> = (node: UnaryClient, options: UnaryWriteOptions, nowMs: () => number) => Promise<T>;
 
 export function getKey(watch: ClusterWatch, target: KeyTarget): Promise<RequestResult> {
@@ -44,6 +47,7 @@ export async function putKey(watch: ClusterWatch, input: CallInput<'put'>): Prom
   const { maxValueBytes } = (await watch.recent()).cluster;
   const problem = checkValue(value.length, { ...DEFAULT_LIMITS, maxValueBytes });
   if (problem !== undefined) throw problem;
+  // An empty `ttl` keeps the key's current expiry.
   const keptMs = input.ttl === '' ? input.seen.expiresAtMs : undefined;
   return write(watch, 'put', input, (node, options, nowMs) => {
     const leftMs = keptMs === undefined ? undefined : Math.round(keptMs - nowMs());
@@ -61,9 +65,10 @@ export function deleteKey(watch: ClusterWatch, input: CallInput<'delete'>): Prom
 }
 
 /**
- * Writes unless the key has changed since the person saw it. Only LINEARIZABLE can compare and write
- * in one step. At the other levels every replica in reach is asked just before. If those are no
- * majority, they may all have missed a write, so the key is also read at the level of the request.
+ * Writes unless the key has changed since the user saw it. Only LINEARIZABLE can compare and write
+ * atomically. At the other levels, every reachable replica is read just before the write. If those
+ * are not a majority, they may all have missed a write, so the key is also read at the request's
+ * level.
  */
 async function write(
   watch: ClusterWatch,
@@ -103,7 +108,10 @@ async function write(
   });
 }
 
-/** Sends one traced request through one node, without retries. A failure is an outcome too. */
+/**
+ * Sends one traced request through one node, without retries. A `KvError` is not thrown but
+ * returned in the result.
+ */
 async function request(
   watch: ClusterWatch,
   operation: RequestResult['operation'],
@@ -147,7 +155,10 @@ async function request(
   }
 }
 
-/** `spans` are those of the coordinator. It has one for each call to a replica that has ended. */
+/**
+ * Adds each replica's latency to a receipt. `spans` are the coordinator's, and include one for each
+ * completed call to a replica.
+ */
 function receiptRows({ needed, answered, replicas }: Receipt, spans: Span[]): ReceiptRows {
   const calls = spans.filter(({ name }) => name.startsWith('quorate.v1.Peer/'));
   return {

@@ -1,5 +1,7 @@
-// Keys are bytes, and addresses are text. Percent-encoding maps each key to one text, also if it
-// is not UTF-8, and leaves most keys readable.
+// Converts between the three forms of a key in the web console: raw bytes, `KeyText`
+// (percent-encoded, for URLs and JSON), and display text (what users read and type).
+// Percent-encoding gives every key exactly one text form, even if it is not UTF-8, and leaves most
+// keys readable.
 
 import type { KeyText } from './api.js';
 
@@ -12,7 +14,7 @@ export function keyText(bytes: Uint8Array): KeyText {
   }).join('');
 }
 
-/** Characters that are not encoded, as in an address that was typed, count as UTF-8. */
+/** Decodes a key. Unencoded characters, as in a hand-typed URL, are taken as UTF-8. */
 export function keyBytes(text: KeyText): Uint8Array {
   const parts = text
     .split(/%([\da-f]{2})/i)
@@ -22,13 +24,14 @@ export function keyBytes(text: KeyText): Uint8Array {
   return Uint8Array.from(parts.flat());
 }
 
+/** Matches a percent-encoded UTF-8 character of 2, 3 or 4 bytes, a literal `\xff`, or one byte. */
 const CHARACTER = /%[cd].%[89ab].|%e.(?:%[89ab].){2}|%f.(?:%[89ab].){3}|%5cx[\dA-Fa-f]{2}|%../g;
-/** Characters that show as nothing or as a space, or turn the direction of the text around them. */
+/** Characters that are invisible, look like a space, or change the direction of the text. */
 const UNSEEN = /(?! |\p{Variation_Selector})[\p{Cc}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/u;
-/** A browser joins spaces, and nobody sees one at the edge of a name or a folder. */
+/** Spaces that a user would miss: repeated ones, and those at either end of a path segment. */
 const UNSEEN_SPACES = /(?<=^|\/) +| +(?=$|\/)| {2,}/g;
 
-/** A key as people read and type it: text, with `\xff` for each byte that is none or would not be seen. */
+/** Formats a key for display, with an escape such as `\xff` for invalid or invisible bytes. */
 export function typedOf(text: KeyText = ''): string {
   const typed = text.replaceAll(CHARACTER, (encoded) => {
     try {
@@ -42,6 +45,7 @@ export function typedOf(text: KeyText = ''): string {
   return typed.replaceAll(UNSEEN_SPACES, (spaces) => '\\x20'.repeat(spaces.length));
 }
 
+/** The inverse of `toDisplayKey`. */
 export function fromTyped(typed: string): KeyText {
   return keyText(keyBytes(typed.replaceAll('%', '%25').replaceAll(/\\x(?=[\dA-Fa-f]{2})/g, '%')));
 }

@@ -8,7 +8,10 @@ const MAX_IN_FLIGHT = 100;
 const KEYS = 200;
 const TTL_MS = 600_000;
 
-/** Something to watch: 50 gets and puts a second at QUORUM, while a page is looking. */
+/**
+ * Generates demo traffic so that the web console's charts have something to show: 50 gets and puts
+ * per second at QUORUM, spread over the nodes. It sends nothing unless a page is polling.
+ */
 export class LightLoad {
   #timer: NodeJS.Timeout | undefined;
   #inFlight = 0;

@@ -6,11 +6,12 @@ import type { Partition } from './api.js';
 import { reachedBy } from '../admin/peers.js';
 
 /**
- * Compares the replicas of each partition by the roots of their hash trees.
+ * Computes the web console's partition map. It compares the replicas of each partition (a hash
+ * range of keys) by the root digests of their Merkle trees.
  *
- * Nodes answer at slightly different times, so a write in flight looks like a difference. A
- * partition therefore `differs` only if it was unequal at the look before too, and one of its
- * replicas has stood still since.
+ * Nodes respond at slightly different times, so a write in flight looks like a difference. A
+ * partition therefore `differs` only if it was also unequal in the previous poll, and the digest of
+ * one of its replicas has not changed since. Otherwise it is `changing`.
  */
 export function comparePartitions(
   look: Look,
@@ -19,7 +20,7 @@ export function comparePartitions(
   const now = digestsIn(look);
   const before = earlier && digestsIn(earlier);
   const wholes = new Set(look.nodes.map(({ report }) => report?.digest ?? ''));
-  // Nodes of release 0.2.0 tell only one digest of all their data.
+  // Nodes of release 0.2.0 report only a single digest of all their data.
   const isAllEqual = wholes.size === 1 && !wholes.has('');
   const nodes = new Map(running(look).map((node) => [node.id, node]));
   return replicaSets(look).map((ids, partition): Partition => {
@@ -48,6 +49,7 @@ export function comparePartitions(
   });
 }
 
+/** Returns a function that looks up the digest that a node reported for a partition. */
 function digestsIn(look: Look): (id: string, partition: number) => string | undefined {
   const all = new Map(running(look).map(({ id, report }) => [id, report.partitionDigests]));
   return (id, partition) => {

@@ -3,7 +3,10 @@ import { errorView } from '../output/failure.js';
 import type { Failure, ProbeState } from './api.js';
 import type { ClusterWatch } from './cluster-watch.js';
 
-/** Runs one staleness probe at a time, for all pages, and keeps the last result. */
+/**
+ * Runs the web console's staleness probe, which measures how often reads miss the latest write at
+ * each consistency level. All pages share one run at a time, and the last result is kept.
+ */
 export class ProbeRunner {
   #probe: StalenessProbe | undefined;
   #running: Promise<void> | undefined;
@@ -22,7 +25,7 @@ export class ProbeRunner {
     };
   }
 
-  /** Joins the run in progress, if there is one. */
+  /** Starts a run unless one is in progress. Does not wait for it to finish. */
   async start(seconds: number): Promise<ProbeState> {
     const look = await this.watch.recent();
     if (this.#running === undefined) {
@@ -37,7 +40,7 @@ export class ProbeRunner {
     return this.state();
   }
 
-  /** Resolves when its keys are deleted. */
+  /** Stops the run, and resolves once the probe has deleted its keys. */
   async stop(): Promise<ProbeState> {
     this.#probe?.stop();
     await this.#running;

@@ -1,4 +1,5 @@
-// What the nodes remember: `kvctl slow`, `events` and `trace show` as rows for the page.
+// The web console's `requests`, `log` and `trace` calls. They return the same data as `kvctl slow`,
+// `events` and `trace show`, as table rows.
 
 import { readEvents, type KnownEvents } from '../admin/node-events.js';
 import type { Look } from '../admin/look.js';
@@ -29,7 +30,7 @@ export function requestRows(watch: ClusterWatch, { failed }: CallInput<'requests
   });
 }
 
-/** The newest line comes first. */
+/** Returns the matching log lines, newest first. `cache` holds the lines fetched earlier. */
 export function logRows(watch: ClusterWatch, filter: CallInput<'log'>, known: KnownEvents) {
   return gather(watch, async (settings, look) => {
     const text = filter.text.toLowerCase();
@@ -55,6 +56,7 @@ export function traceRows(watch: ClusterWatch, { id }: CallInput<'trace'>) {
   });
 }
 
+/** Runs `read`, and adds a warning that names the nodes whose data is missing from the result. */
 async function gather<T extends { rows: unknown; warnings?: string[] }>(
   watch: ClusterWatch,
   read: (settings: Settings, look: Look) => Promise<T>,

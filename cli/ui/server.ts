@@ -1,3 +1,6 @@
+// The web console's HTTP server. It serves the page's static files, and authenticates API calls
+// before it dispatches them.
+
 import { randomBytes, timingSafeEqual } from 'node:crypto';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
@@ -6,14 +9,14 @@ import { createRequire } from 'node:module';
 import type { AddressInfo } from 'node:net';
 import { CommandFailure, errorView, EXIT, refusal, usageError } from '../output/failure.js';
 
-/** Answers a call of api.ts. `input` is JSON that nobody has checked yet. */
+/** Handles one call of api.ts. `input` is parsed JSON that has not been validated yet. */
 export type Dispatch = (name: string, input: unknown) => Promise<unknown>;
 
 const HOST = '127.0.0.1';
-/** Above the largest value that a cluster can be set to take, in base64. */
+/** Exceeds the base64 size of the largest value that a cluster can be configured to accept. */
 const MAX_BODY_BYTES = 24 * 1024 * 1024;
 
-/** The files that the build makes of cli/ui/page. They hold no secret, so they need no token. */
+/** The files that are built from cli/ui/page. They hold no secrets, so they need no token. */
 const FILES = [
   ['/', 'index.html', 'text/html; charset=utf-8'],
   ['/main.js', 'main.js', 'text/javascript; charset=utf-8'],
@@ -26,7 +29,7 @@ const HEADERS = {
     "default-src 'none'",
     ...['script', 'style', 'img', 'connect'].map((kind) => `${kind}-src 'self'`),
     ...['base-uri', 'form-action', 'frame-ancestors'].map((what) => `${what} 'none'`),
-    // The browser then refuses to make markup of any string.
+    // Makes the browser refuse to parse any string as markup.
     "require-trusted-types-for 'script'",
   ].join('; '),
   'cross-origin-opener-policy': 'same-origin',
@@ -50,11 +53,12 @@ const STATUS_OF: Readonly<Record<string, number>> = {
 };
 
 /**
- * Serves the page and its calls on 127.0.0.1.
+ * Serves the page and its API on 127.0.0.1.
  *
- * Other users of the machine can reach the port, so each call needs a random token. A cookie would
- * also go to their ports, so the page sends it in a header. Other sites can make a browser send
- * requests here, even under a name of their own, so Host and Origin must be ours.
+ * Other users of the machine can reach the port, so each call needs a random token. The page sends
+ * it in a header, because a cookie would also be sent to their ports. Other sites can make a
+ * browser send requests here, even under their own host name (DNS rebinding), so the Host and
+ * Origin headers must be ours.
  */
 export async function startServer(port: number, dispatch: Dispatch) {
   const token = randomBytes(24).toString('base64url');
@@ -92,7 +96,7 @@ export async function startServer(port: number, dispatch: Dispatch) {
     throw new CommandFailure(EXIT.error, cause.code ?? 'INTERNAL', message, advice, { cause });
   });
   return {
-    // Browsers send no part after the `#`, so the token gets into no log.
+    // Browsers do not send the URL fragment, so the token appears in no log.
     address: `http://${HOST}:${(server.address() as AddressInfo).port}/#/cluster?token=${token}`,
     close: () => server.close().closeAllConnections(),
   };
@@ -122,7 +126,7 @@ function checkToken({ headers }: IncomingMessage, token: string): void {
 async function readJson(request: IncomingMessage): Promise<unknown> {
   const parts: Buffer[] = [];
   let bytes = 0;
-  // Reads to the end, because a sender that is cut off would not get the error.
+  // Reads even an oversized body to the end, because a disconnected client would not get the error.
   for await (const part of request as AsyncIterable<Buffer>) {
     bytes += part.length;
     if (bytes <= MAX_BODY_BYTES) parts.push(part);

@@ -1,3 +1,5 @@
+// Assembles and starts the web console's server, for `kvctl ui` and `npm run cluster -- ui`.
+
 import { once } from 'node:events';
 import { note, writeData } from '../output/output.js';
 import type { Settings } from '../options/settings.js';
@@ -14,7 +16,10 @@ export interface ConsoleFlags {
   readonly readOnly?: true;
 }
 
-/** Resolves when the server listens. `address` holds the token. Nodes are asked only for a page. */
+/**
+ * Resolves once the server is listening. `address` is the page's URL, including the access token.
+ * The nodes are not contacted until a page requests data.
+ */
 export async function startConsole(
   given: Settings,
   { port = 0, readOnly }: ConsoleFlags,
@@ -37,6 +42,7 @@ export async function startConsole(
   };
 }
 
+/** Starts the console, prints its URL, and serves until the process is interrupted. */
 export async function serveConsole(
   settings: Settings,
   flags: ConsoleFlags,

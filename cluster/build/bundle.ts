@@ -1,6 +1,7 @@
-// The last step of the build. Loading hundreds of modules would be most of a short command, so kvctl
-// is joined with its libraries into the one file that cli/run-bundle.ts runs. There, a `//#region`
-// comment names the module that a line comes from. The page of the console is joined too.
+// The last step of the build: bundles kvctl and the web console's page. Loading hundreds of modules
+// would dominate the run time of a short command, so kvctl and its libraries are combined into one
+// file, which cli/run-bundle.ts runs. In that file, `//#region` comments name the module that each
+// line comes from.
 
 import { copyFileSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
@@ -13,13 +14,13 @@ const FOLDER = join(DIST, 'bundle');
 const PAGE = join(DIST, '..', 'cli', 'ui', 'page');
 
 /**
- * Modules that only the long commands of cli/kvctl.ts need. Name only what is loaded late: a static
- * import of a module that is left out would run at every start. grpc-js loads proto-loader only for
- * channelz and load reports, which no command uses.
+ * Modules to exclude from the bundle, because only long-running commands need them. List only
+ * modules that are imported lazily: a static import of an excluded module would run at every start.
+ * grpc-js loads proto-loader only for channelz and load reports, which no command uses.
  */
 const LEFT_OUT = [/\/(node-log|ca-folder|start-console)\.js$/, '@grpc/proto-loader'];
 
-/** Lets each module find its files as if it still stood in its own folder. */
+/** Rewrites `import.meta.url` to each module's original URL, so that relative paths still work. */
 const ownUrls: Plugin = {
   name: 'own-urls',
   transform: {
@@ -52,7 +53,7 @@ writeFileSync(join(FOLDER, 'LICENSES'), licencesOf([...moduleIds, ...(await bund
 chooseShippedFiles(DIST);
 writeFileSync(join(FOLDER, 'kvctl.js'), `(function (require, bundleUrl) {${asAscii(code)}\n})`);
 
-/** Writes the files that cli/ui/server.ts serves, and returns the modules in them. */
+/** Writes the files that cli/ui/server.ts serves, and returns the paths of the bundled modules. */
 async function bundlePage(): Promise<string[]> {
   const dir = join(FOLDER, 'ui');
   const page = await build({
@@ -73,11 +74,12 @@ async function bundlePage(): Promise<string[]> {
   return page.output[0].moduleIds;
 }
 
-/** ASCII is read without decoding, and takes half the memory. */
+/** Escapes non-ASCII characters. ASCII source needs no decoding, and takes half the memory. */
 function asAscii(text: string): string {
   return text.replaceAll(/[^\t-~]/g, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`);
 }
 
+/** Concatenates the license files of the npm packages that the given modules belong to. */
 function licencesOf(files: readonly string[]): string {
   const packageFolder = /^.*\/node_modules\/(?:@[^/]+\/)?[^/]+/;
   const folders = files

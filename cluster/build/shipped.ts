@@ -4,8 +4,9 @@ import { join, posix } from 'node:path';
 const RELATIVE_IMPORT = /(?:from |import\(|import |load\()['"](\.[^'"]*\.c?js)['"]/g;
 
 /**
- * Writes the .npmignore of `dist`. Of the compiled files, the package gets only the modules that a
- * program can load, the declarations that a type checker can reach, and the examples.
+ * A build step that selects the files of the npm package by writing `dist/.npmignore`. It includes
+ * only the modules and type declarations that are reachable from the package's entry points, plus
+ * the proto files, the bundle and the examples.
  */
 export function chooseShippedFiles(dist: string): void {
   const { exports, bin } = JSON.parse(readFileSync(join(dist, '..', 'package.json'), 'utf8')) as {
@@ -15,6 +16,7 @@ export function chooseShippedFiles(dist: string): void {
   const entries = [bin, ...Object.values(exports)].flatMap((paths) => Object.values(paths));
   // `kvctl dev cluster` starts cluster/main.js as a process.
   const reached = new Set(['cluster/main.js', ...entries.map((to) => posix.relative('dist', to))]);
+  // Iterating over a Set also visits the entries that are added meanwhile.
   for (const file of reached) {
     const isDeclaration = /\.d\.c?ts$/.test(file);
     for (const [, to = ''] of readFileSync(join(dist, file), 'utf8').matchAll(RELATIVE_IMPORT))

@@ -1,3 +1,7 @@
+// The steps of `npm run cluster -- demo`. It isolates one of three nodes, writes keys that this
+// node misses, heals the network, and shows hinted handoff bringing the node up to date. demo.ts
+// does the setup and cleanup.
+
 import { formatCount } from '../../cli/output/format.js';
 import { figure, renderTable } from '../../cli/output/output.js';
 import { KvError } from '../../src/core/errors.js';
@@ -11,7 +15,7 @@ import { heal, partition } from '../network.js';
 
 /** Keys written before the partition. */
 const FIRST = 200;
-/** How many of them are overwritten during the partition. */
+/** How many of the initial keys are overwritten during the partition. */
 const OVERWRITTEN = 50;
 /** New keys written during the partition. */
 const ADDED = 100;
@@ -21,7 +25,7 @@ const MISSED = OVERWRITTEN + ADDED;
 /** A step that takes longer fails, so that the demo always ends within minutes. */
 const STEP_WITHIN_MS = 30_000;
 const LOOK_EVERY_MS = 50;
-/** Shortest time between two lines of progress. */
+/** The minimum time between two progress lines. */
 const LINE_EVERY_MS = 500;
 
 export interface DemoNode {
@@ -39,11 +43,11 @@ export interface Demo {
   /** The newest value of each key. */
   readonly expected: Map<string, string>;
   readonly at: Workplace;
-  /** If aborted, the demo throws the reason at its next step. */
+  /** Once this is aborted, the demo throws the abort reason at its next step. */
   readonly signal: AbortSignal;
 }
 
-/** How many keys of the demo a node has in their newest version. */
+/** How many of the demo's keys are up to date, stale and missing on one node. */
 export interface Holding {
   readonly node: string;
   readonly upToDate: number;
@@ -51,7 +55,7 @@ export interface Holding {
   readonly missing: number;
 }
 
-/** Shows a network partition, and how nodes recover. Throws a Problem if a step takes too long. */
+/** Runs the demo. Throws a `Problem` if a step takes too long. */
 export async function play(demo: Demo): Promise<void> {
   const say = (line: string) => demo.at.say(line);
   const [n1, n2, n3] = demo.nodes as readonly [DemoNode, DemoNode, DemoNode];
@@ -118,7 +122,7 @@ export async function play(demo: Demo): Promise<void> {
   say(`   ${verdictText(verdict)}\n`);
 }
 
-/** The result of `kvctl verify`, in a line. */
+/** Summarizes the result of `kvctl verify` in one line. */
 function verdictText({ differing, compared, partitions }: VerifySummaryReport): string {
   if (differing > 0) return `All copies of all keys were compared: ${differing} differ.`;
   return compared === partitions
@@ -126,6 +130,7 @@ function verdictText({ differing, compared, partitions }: VerifySummaryReport): 
     : 'Not all copies could be compared yet.';
 }
 
+/** Compares the entries that a node stores with the expected values. */
 export function compare(
   node: string,
   entries: readonly { readonly key: Uint8Array; readonly value: Uint8Array }[],
@@ -141,7 +146,7 @@ export function compare(
   return { node, upToDate, old, missing: expected.size - upToDate - old };
 }
 
-/** A table with a column for each node. Rows that are 0 for all nodes are left out. */
+/** Formats a table with a column for each node. Omits stale and missing counts that are all 0. */
 export function holdingTable(all: readonly Holding[]): string {
   const rows = [
     { what: 'up to date', count: ({ upToDate }: Holding) => upToDate },
@@ -176,8 +181,8 @@ async function write(demo: Demo, from: number, count: number, value: string): Pr
 }
 
 /**
- * Reads at QUORUM on the node that is cut off, which must refuse at once. Until it has given up
- * on its peers, the read times out, and is repeated.
+ * Reads at QUORUM from the isolated node, which should fail immediately. Until the node has marked
+ * its peers unreachable, the read times out instead, and is retried.
  */
 async function readWithoutWaiting(node: DemoNode, key: string, demo: Demo): Promise<string> {
   let answer = '';
@@ -199,21 +204,24 @@ function holdings(demo: Demo): Promise<Holding[]> {
   return Promise.all(demo.nodes.map((node) => holdingOf(node, demo)));
 }
 
-/** Reads at ONE, which a node answers from its own copy without repairing it. */
+/** Scans at ONE, which a node serves from its own copy without read repair. */
 async function holdingOf({ id, client }: DemoNode, demo: Demo): Promise<Holding> {
   const prefix = Buffer.from(demo.prefix);
   const page = await client.scan({ prefix, consistency: 'ONE', limit: 2 * ALL });
   return compare(id, page.entries, demo.expected);
 }
 
-/** Whether `one` has noticed that it cannot reach `other`, and fails requests to it at once. */
+/**
+ * Whether `observer` has noticed that it cannot reach `other`, and fails calls to it immediately.
+ */
 async function givesUp(one: DemoNode, other: DemoNode, demo: Demo): Promise<boolean> {
   const report = await one.impatient.explain(Buffer.from(keyOf(demo, 0))).catch(asKvError);
-  // A timeout: it still waits for the other node.
+  // A timeout means that the observer is still waiting for the other node.
   if (report instanceof KvError) return false;
   return report.replicas.some(({ node, result }) => node === other.id && result === 'unreachable');
 }
 
+/** Counts the pending hints that all nodes store for the given node. */
 async function hintedTo({ nodes }: Demo, nodeId: string): Promise<number> {
   const reports = await Promise.all(nodes.map(({ client }) => client.status()));
   return reports
@@ -222,6 +230,7 @@ async function hintedTo({ nodes }: Demo, nodeId: string): Promise<number> {
     .reduce((sum, { keys }) => sum + keys, 0);
 }
 
+/** Polls until `condition` is true. `description` names the step in the timeout error. */
 async function until(demo: Demo, what: string, holds: () => Promise<boolean>): Promise<void> {
   const look = () => {
     demo.signal.throwIfAborted();

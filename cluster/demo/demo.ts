@@ -16,10 +16,11 @@ const LOOK_WITHIN_MS = 1_000;
 const PAGE = 1_000;
 
 /**
- * Cuts off one of three nodes while keys are written, and shows how it falls behind and catches up.
+ * Implements `npm run cluster -- demo`: isolates one of three local nodes while keys are written,
+ * and shows how it falls behind and catches up.
  *
- * However the demo ends, it restores everything: the network, the keys, which nodes run, and
- * whether there is a cluster at all.
+ * However the demo ends, it restores the previous state: the network, the keys, which nodes are
+ * running, and whether a cluster exists at all.
  */
 export async function demo(at: Workplace): Promise<void> {
   const quiet = quietly(at);
@@ -44,6 +45,7 @@ export async function demo(at: Workplace): Promise<void> {
   );
 }
 
+/** Runs the demo's steps, then heals the network and deletes the demo's keys. */
 async function playOn(state: ClusterState, at: Workplace, signal: AbortSignal): Promise<void> {
   const nodes = placesOf(state).map((place): DemoNode => ({
     id: place.id,

@@ -1,3 +1,6 @@
+// Implements `npm run cluster -- demo --growth`, which shows that no writes fail or are lost while
+// nodes are added and removed.
+
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -18,6 +21,7 @@ export async function withScratchCluster<T>(
   nodeCount: number,
   use: (at: Workplace, signal: AbortSignal) => Promise<T>,
 ): Promise<T> {
+  // The process id spreads concurrent runs over different port ranges.
   let basePort = FIRST_PORT + (process.pid % 80) * 10;
   while (await findTakenPort(placesOf({ nodeCount: MAX_NODES, basePort }))) basePort += 10;
   const stateFolder = mkdtempSync(join(tmpdir(), 'quorate-growth-'));
@@ -35,7 +39,7 @@ export async function withScratchCluster<T>(
   }
 }
 
-/** Grows a cluster of its own from one node to five and back, while one client keeps writing. */
+/** Grows a temporary cluster from one node to five and back, while one client keeps writing. */
 export function growthDemo(shown: Workplace): Promise<void> {
   return withScratchCluster(1, async (at, signal) => {
     const { connect } = await import('../../src/index.js');
@@ -57,6 +61,7 @@ export function growthDemo(shown: Workplace): Promise<void> {
     })();
     try {
       shown.say('One node runs, and a client writes to it without a pause.');
+      // A number is how many nodes to add, and a list names the nodes to remove.
       for (const step of [2, 2, ['n1', 'n2'], ['n3', 'n4']]) {
         await (typeof step === 'number' ? addNodes(at, step) : removeNodes(at, step));
         const ids = idsOf(placesOf(existingState(at))).join(' ');

@@ -1,3 +1,6 @@
+// The layout of the local development cluster: derives each node's id, port, zone, file paths and
+// command line from a few saved settings.
+
 import { join } from 'node:path';
 import { Problem } from '../problem.js';
 import type { Member } from '../../src/core/cluster/placement.js';
@@ -19,6 +22,7 @@ export interface LocalLayout {
   readonly identities?: string | undefined;
 }
 
+/** The id, address and zone of one local node. */
 export interface NodePlace {
   readonly id: string;
   readonly host: string;
@@ -36,7 +40,7 @@ export const REGIONS = ['east', 'west', 'north'] as const;
 export const NODES_PER_REGION = 3;
 const HOST = '127.0.0.1';
 
-/** n1, n2, ... on consecutive ports of this machine. */
+/** Lists the cluster's nodes: n1, n2 and so on, on consecutive ports of this machine. */
 export function placesOf(layout: LocalLayout): readonly NodePlace[] {
   const { nodeCount, basePort } = layout;
   const numbers = layout.numbers ?? Array.from({ length: nodeCount }, (_, index) => index + 1);
@@ -53,7 +57,7 @@ export function placesOf(layout: LocalLayout): readonly NodePlace[] {
   });
 }
 
-/** n1 to n3 are in the first region, and so on. Nodes that are added later go to each in turn. */
+/** n1 to n3 are in the first region, and so on. Nodes added later are assigned round-robin. */
 function zoneOf({ regions, nodeCount }: LocalLayout, number: number): string {
   if (regions === undefined) return `z${number}`;
   const index = number - 1;
@@ -66,7 +70,7 @@ export function endpointsOf(layout: LocalLayout): string[] {
   return placesOf(layout).map(({ endpoint }) => endpoint);
 }
 
-/** The places of the given nodes and regions, or all if none is given. Throws for other names. */
+/** Selects nodes by id or region, or all nodes if `ids` is empty. Throws for an unknown name. */
 export function selectPlaces(layout: LocalLayout, ids: readonly string[]): readonly NodePlace[] {
   const places = placesOf(layout);
   const regions = layout.regions === undefined ? [] : [...new Set(places.map(({ zone }) => zone))];
@@ -85,13 +89,15 @@ export function memberAt({ id, endpoint, zone }: NodePlace): Member {
   return { id, address: endpoint, zone };
 }
 
-/** The arguments of Node.js that start one node. */
+/** Builds the Node.js arguments that start one node. */
 export function serveArguments(
   kvctlPath: string,
   layout: LocalLayout,
   place: NodePlace,
   stateFolder: string,
 ): readonly string[] {
+  // `--members` always lists the original members. Once the nodes have changed, `--seeds` lists the
+  // current ones.
   const members = placesOf({ ...layout, numbers: undefined, zones: undefined }).map(
     ({ id, endpoint, zone }) => `${id}=${endpoint}/${zone}`,
   );

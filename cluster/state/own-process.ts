@@ -1,12 +1,14 @@
+// Lets the local cluster script inspect and signal the node processes that it started, without ever
+// signaling an unrelated process.
+
 import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { Problem } from '../problem.js';
 import { procStatFields, unlessFails } from '../../cli/process/system.js';
 
 /**
- * Identifies a process that we have started, so that we never signal another one. The system reuses
- * process ids, and start times may repeat after a reboot. So a random token in the environment of
- * the process must match too.
+ * Identifies a process that this script started. The system reuses process ids, and start times may
+ * repeat after a reboot, so a random token in the process's environment must match too.
  */
 export interface ProcessIdentity {
   readonly pid: number;
@@ -15,19 +17,19 @@ export interface ProcessIdentity {
   readonly token: string;
 }
 
-/** The process that has an id now. */
+/** What the operating system reports about the process that currently has a given id. */
 export interface SeenProcess {
   readonly startTime: string;
   /** `zombie`: it has ended, but its parent has not read the exit code yet. */
   readonly condition: 'running' | 'paused' | 'zombie';
-  /** Undefined if it has none, or if we may not read its environment. */
+  /** Undefined if the process has no token, or if its environment is not readable. */
   readonly token: string | undefined;
 }
 
 export const TOKEN_VARIABLE = 'LOCAL_CLUSTER_TOKEN';
 const EXEC_WITHIN_MS = 5_000;
 
-/** `gone`: our process has ended, even if another one has its id now. */
+/** Returns `gone` if our process has exited, even if another process now has its id. */
 export function conditionOf(
   identity: ProcessIdentity,
   seen: SeenProcess | undefined,
@@ -43,9 +45,9 @@ export function seeProcess(pid: number): SeenProcess | undefined {
 }
 
 /**
- * As {@link seeProcess}, for a process that was just started. Linux shows its environment only
- * when exec has finished, which may be after `spawn` has returned. Without its token the process
- * would be taken for dead, so this waits for it.
+ * Like {@link inspectProcess}, for a process that was just spawned. Linux shows its environment
+ * only once exec has finished, which may be after `spawn` has returned. Without its token the
+ * process would be considered dead, so this busy-waits for the token.
  */
 export function seeStarted(pid: number): SeenProcess | undefined {
   const giveUpAtMs = performance.now() + EXEC_WITHIN_MS;
@@ -57,9 +59,9 @@ export function seeStarted(pid: number): SeenProcess | undefined {
 }
 
 /**
- * Sends a signal to a process that we have started, unless it has ended. Its identity is checked
- * right before. To hit another process, ours would have to end, and the system to reuse its id,
- * within microseconds.
+ * Sends a signal to a process that this script started, unless it has exited. Its identity is
+ * checked immediately before. Another process could be hit only if ours exited and its id were
+ * reused within microseconds.
  */
 export function signalOwn(identity: ProcessIdentity, signal: NodeJS.Signals): 'sent' | 'gone' {
   if (conditionOf(identity, seeProcess(identity.pid)) === 'gone') return 'gone';
@@ -81,6 +83,7 @@ function seeThroughProc(pid: number): SeenProcess | undefined {
 
 /** Parses /proc/PID/stat: the state is field 3, and the start time field 22. */
 export function parseProcStat(stat: string): Omit<SeenProcess, 'token'> {
+  // `fields` starts at field 3.
   const fields = procStatFields(stat);
   return { startTime: fields[19] ?? '', condition: conditionFromLetter(fields[0] ?? '') };
 }

@@ -1,3 +1,6 @@
+// A lock file that keeps two runs of the local cluster script from changing the same cluster at
+// once. The file names the process that owns it, so a lock left by a killed run can be detected.
+
 import { randomBytes } from 'node:crypto';
 import { linkSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -12,10 +15,7 @@ const WAIT_MS = 120_000;
 const TELL_AFTER_MS = 1_000;
 const LOOK_EVERY_MS = 50;
 
-/**
- * Runs `work` while no other run of this script works on the same folder. Waits for another run,
- * but not for one that was killed.
- */
+/** Runs `work` while holding the folder's lock. Waits for a live owner, but not for a dead one. */
 export async function withStateLock<T>(stateFolder: string, work: () => Promise<T>): Promise<T> {
   const file = join(stateFolder, LOCK_FILE);
   await acquire(stateFolder, file);
@@ -32,7 +32,7 @@ interface Owner {
   readonly startTime: string;
 }
 
-/** Creates the lock as a link to a finished file, so that nobody can read half of it. */
+/** Creates the lock as a hard link to a complete file, so that nobody can read a partial one. */
 async function acquire(stateFolder: string, file: string): Promise<void> {
   const me: Owner = { pid: process.pid, startTime: seeProcess(process.pid)?.startTime ?? '' };
   const draft = `${file}.${randomBytes(6).toString('hex')}`;
@@ -79,9 +79,9 @@ function tryLink(draft: string, file: string): boolean {
 }
 
 /**
- * Removes the lock of a dead owner. Several runs may try this at once, and a slow one may catch the
- * new lock of a faster one. So the lock is renamed first, and put back if it is not the dead
- * owner's.
+ * Removes the lock of a dead owner. Several runs may try this at once, and a slow one could remove
+ * the new lock of a faster one. The lock is therefore renamed first, and restored if it turns out
+ * not to be the dead owner's.
  */
 function takeAside(file: string, dead: Owner): void {
   const aside = `${file}.${randomBytes(6).toString('hex')}`;

@@ -1,3 +1,6 @@
+// Reads and writes `cluster.json`, the state file in which the local cluster script remembers its
+// nodes between runs.
+
 import { mkdirSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import * as v from 'valibot';
@@ -7,6 +10,7 @@ import { readIfThere } from '../../cli/process/system.js';
 
 const upTo = (max: number) => v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(max));
 
+/** The fields from `nodeCount` to `numbers` are those of `LocalLayout`. */
 const schema = v.object({
   format: v.literal(1),
   nodeCount: upTo(MAX_NODES),
@@ -22,7 +26,7 @@ const schema = v.object({
       process: v.nullable(
         v.object({ pid: upTo(Infinity), startTime: v.string(), token: v.string() }),
       ),
-      /** How this script has ended the last process. Null if it has not. */
+      /** How this script ended the last process, or null if it did not. */
       ended: v.nullable(v.picklist(['stopped', 'killed'])),
     }),
   ),
@@ -46,7 +50,7 @@ export function readState(stateFolder: string): ClusterState | undefined {
   if (text === undefined) return undefined;
   const state = v.safeParse(v.pipe(v.string(), v.parseJson(), schema), text);
   if (state.success) {
-    // The folder may have been moved since.
+    // The identities path is recomputed, because the folder may have been moved.
     const { identities } = state.output;
     return { ...state.output, ...(identities && { identities: identitiesFolder(stateFolder) }) };
   }

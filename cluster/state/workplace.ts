@@ -1,29 +1,36 @@
 import { Problem } from '../problem.js';
 import { readState, type ClusterState } from './state.js';
 
-/** What people type before a command: in a clone, or where the package is installed. */
+/**
+ * The command that invokes this script, as shown in messages. It differs between a clone of the
+ * repository and an installed package.
+ */
 export const SCRIPT = process.env['KVCTL_CLUSTER_SCRIPT'] ?? 'npm run cluster --';
 
-/** The folder of a cluster, and how messages to people refer to it. */
+/**
+ * What every command of the local cluster script needs: the cluster's folder, and how to print
+ * messages about it.
+ */
 export interface Workplace {
-  /** Absolute path. */
+  /** The absolute path of the folder with the cluster's data, logs and state file. */
   readonly stateFolder: string;
   /** The same folder, as messages show it. */
   readonly shownFolder: string;
-  /** What people type before a command for this cluster, as `npm run cluster --`. */
+  /** The command prefix to suggest in messages, such as `npm run cluster --`. */
   readonly script: string;
   /** The `kvctl.js` with which nodes are started. Default: that of this release. */
   readonly kvctl?: string | undefined;
   say(line: string): void;
 }
 
-/** The state of the cluster. Throws if there is none. */
+/** Reads the cluster's state file. Throws if there is no cluster. */
 export function existingState({ stateFolder, shownFolder, script }: Workplace): ClusterState {
   const state = readState(stateFolder);
   if (state !== undefined) return state;
   throw new Problem(`There is no cluster in ${shownFolder}. Start one: \`${script} up\`.`, 5);
 }
 
+/** Returns a copy of the context that prints nothing. */
 export function quietly(at: Workplace): Workplace {
   return { ...at, say: () => {} };
 }

@@ -1,28 +1,40 @@
+// Keeps the calls of a library adapter (keyv, unstorage, express-session) in order for each key,
+// even if the application does not await them.
+
 import { deletePrefix } from '../client/bulk/prefixes.js';
 import type { Connection } from '../client/connection.js';
 import type { Kv } from '../client/kv.js';
 import { transactorOf } from '../client/transactions/inserts.js';
 import { KvError } from '../core/errors.js';
 
-/** The calls of one key that a new call has to wait for. Its promises never reject. */
+/** The unfinished calls on one key, which a new call must wait for. Its promises never reject. */
 interface Line {
-  /** Resolves when all of them are out of the way. */
+  /** Resolves when none of these calls blocks a new call any longer. */
   readonly free: Promise<void>;
-  /** Set if the last changes are alike, and so may run side by side once `from` has resolved. */
+  /**
+   * Set if the latest multi-step writes belong to the same `group`. A new write of that group runs
+   * concurrently with them, and waits only for `from`.
+   */
   readonly alike: { readonly as: string; readonly from: Promise<void> | undefined } | undefined;
 }
 
+/** A `clear` in progress. */
 interface Clearing {
   readonly prefix: string;
-  /** The deletes of keys that were used meanwhile, by name. The scan leaves these keys alone. */
+  /**
+   * The deletes, by full key, of the keys that other calls used during the clear. The clear's own
+   * scan skips these keys.
+   */
   readonly early: Map<string, Promise<unknown>>;
 }
 
-/** What all adapters of one connection share. A key's name is the key with all its prefixes. */
+/** The state that all adapters on one connection share. Keys include all namespace prefixes. */
 class Calls {
   readonly lines = new Map<string, Line>();
   readonly clearings = new Set<Clearing>();
-  /** Everything that writes and has not ended, with a prefix of its keys. */
+  /**
+   * For each write in flight, a promise of its completion, mapped to the key prefix of its adapter.
+   */
   readonly writes = new Map<Promise<void>, string>();
 }
 
@@ -30,15 +42,18 @@ const callsOf = new WeakMap<Connection, Calls>();
 
 type Call<T> = () => Promise<T>;
 
+/** A 'read' or 'write' is a single SDK call. A 'change' is a write that takes several steps. */
 type Kind = 'read' | 'write' | 'change';
 
 /**
- * Makes the calls of an adapter take effect in their order, also if nobody awaits them.
+ * Makes an adapter's calls take effect in the order in which they were made.
  *
- * The SDK does that for gets, puts and deletes. But a call such as keyv's `delete` takes several
- * steps, and a later call could slip between them. So later calls of its keys wait until it ends.
+ * The SDK already does this for single gets, puts and deletes. But an adapter call such as keyv's
+ * `delete` takes several steps, and a later call could run between them. Later calls on the same
+ * keys therefore wait until it finishes.
  *
- * `close` waits for every call that began here, so adapters must use a Kv of `forSteps`.
+ * Closing the connection waits for every call that started here, so adapters must pass a Kv from
+ * `allowWhileClosing`.
  */
 export class CallOrder {
   readonly #kv: Kv<Uint8Array>;
@@ -57,22 +72,24 @@ export class CallOrder {
     callsOf.set(connection, this.#calls);
   }
 
-  /** For one get or `getMany`. */
+  /** Runs a single get or `getMany` of `keys`. */
   read<T>(keys: readonly string[], call: Call<T>): Promise<T> {
     return this.#begin(keys, call, 'read');
   }
 
-  /** For one put, delete or batch. */
+  /** Runs a single put, delete or batch of `keys`. */
   write<T>(keys: readonly string[], call: Call<T>): Promise<T> {
     return this.#noted(this.#begin(keys, call, 'write'));
   }
 
-  /** For a write of several steps. Those of one `likeness` do not wait for each other. */
+  /**
+   * Runs a write that takes several steps. Writes in the same `group` do not wait for each other.
+   */
   change<T>(keys: readonly string[], call: Call<T>, likeness?: string): Promise<T> {
     return this.#noted(this.#begin(keys, call, 'change', likeness));
   }
 
-  /** For a scan. It begins when the earlier writes have ended, so that it sees them. */
+  /** Runs a scan after all earlier writes have finished, so that it sees them. */
   scan<T>(call: Call<T>): Promise<T> {
     return this.#connection.call(() => this.#written().then(call));
   }
@@ -85,8 +102,8 @@ export class CallOrder {
   }
 
   /**
-   * Deletes all keys under `prefix`. That may take minutes, so later calls do not wait for it: they
-   * have their own keys deleted first.
+   * Deletes all keys under `prefix`. This can take minutes, so later calls do not wait for it.
+   * Instead, each of them first deletes its own keys.
    */
   clear(prefix = ''): Promise<number> {
     return this.#noted(this.#connection.call(() => this.#clear(prefix)));
@@ -111,18 +128,20 @@ export class CallOrder {
     });
   }
 
+  /** Deletes `keys` now on behalf of any `clear` in progress that covers them. */
   #clearEarly(keys: readonly string[]): void {
     for (const { prefix, early } of this.#calls.clearings) {
       for (const key of keys) {
         const name = this.#prefix + key;
         if (!name.startsWith(prefix) || early.has(name)) continue;
         const deleting = this.#inTurn([key], () => this.#kv.delete(key), 'write');
-        // A key that cannot be stored fails its own call, and not the clear.
+        // An invalid key fails only the call that used it, not the clear.
         early.set(name, this.#noted(deleting.catch(unlessInvalid)));
       }
     }
   }
 
+  /** Runs `call` once the earlier calls on `keys` allow it, and makes later calls wait for it. */
   #inTurn<T>(keys: readonly string[], call: Call<T>, kind: Kind, likeness?: string): Promise<T> {
     const { lines } = this.#calls;
     const names = keys.map((key) => this.#prefix + key);
@@ -130,7 +149,8 @@ export class CallOrder {
     if (earlier.length === 0 && kind !== 'change') return call();
     const turn = earlier.length === 0 ? undefined : Promise.all(earlier);
     const result = turn === undefined ? call() : turn.then(this.#unlessLate(call));
-    // The SDK keeps a single request in order from the moment that it begins.
+    // A single SDK call blocks later calls only until it starts, because the SDK orders it from
+    // then on.
     const outOfTheWay = endOf(kind === 'change' ? result : (turn as Promise<unknown>));
     for (const name of names) {
       const before = lines.get(name);
@@ -144,7 +164,10 @@ export class CallOrder {
     return result;
   }
 
-  /** While the cluster is away, each call in a line would add its whole timeout to the wait. */
+  /**
+   * Wraps `call` so that it fails if its timeout passes while it is queued. Otherwise, during an
+   * outage, each queued call would add a full timeout to the wait of those behind it.
+   */
   #unlessLate<T>(call: Call<T>): Call<T> {
     const deadlineMs = this.#connection.nowMs() + this.#timeoutMs;
     return () => {
@@ -154,6 +177,7 @@ export class CallOrder {
     };
   }
 
+  /** Registers a write until it finishes, so that later scans and clears can wait for it. */
   #noted<T>(write: Promise<T>): Promise<T> {
     const { writes } = this.#calls;
     const ended: Promise<void> = endOf(write).then(() => void writes.delete(ended));
@@ -162,7 +186,7 @@ export class CallOrder {
   }
 }
 
-/** What a new call has to wait for. */
+/** Returns the promise that a new call in `group` must wait for, if any. */
 function turnIn(line: Line | undefined, likeness: string | undefined): Promise<void> | undefined {
   return line?.alike !== undefined && line.alike.as === likeness ? line.alike.from : line?.free;
 }

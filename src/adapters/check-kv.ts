@@ -1,7 +1,11 @@
 import { isThenable, typeOf } from '../client/codec.js';
 import { invalidArgument } from '../core/errors.js';
 
-/** Adapters of other stores take an address, and it is easy to forget the `await` of `connect`. */
+/**
+ * Throws INVALID_ARGUMENT unless an adapter's `kv` argument is a Quorate client. This catches two
+ * common mistakes: passing an address, as the adapters of other stores expect, and passing the
+ * result of `connect` without awaiting it.
+ */
 export function checkKv(kv: unknown): void {
   if (typeof (kv as { withCodec?: unknown } | undefined)?.withCodec === 'function') return;
   const got = isThenable(kv) ? 'a promise' : typeOf(kv);

@@ -1,3 +1,6 @@
+// The session store for express-session. Each session is one JSON value, whose time to live follows
+// the session's cookie.
+
 import { isDeepStrictEqual } from 'node:util';
 import { bytesCodec } from '../client/codec.js';
 import { json } from '../client/json.js';
@@ -26,7 +29,9 @@ export interface SessionStoreOptions {
 
 interface SessionData {
   readonly cookie?: {
-    /** The time that is left. Only the cookie of a request has it, not its JSON. */
+    /**
+     * The remaining time in milliseconds. It is on a live cookie, but not in the serialized form.
+     */
     readonly maxAge?: number | null;
     readonly originalMaxAge?: number | null;
     readonly expires?: Date | string | null;
@@ -34,8 +39,9 @@ interface SessionData {
 }
 
 /**
- * A session is stored for a little longer than its cookie lives: by this share of its life, and by at
- * most this time. Until that margin is used up, a request that only reads need not renew it.
+ * A session is stored slightly longer than its cookie is valid. The margin is this fraction of the
+ * cookie's lifetime, up to this maximum. Until the margin is used up, a request that only reads
+ * does not need to renew the session.
  */
 const [MARGIN_SHARE, MAX_MARGIN_MS] = [0.02, 60_000];
 
@@ -54,7 +60,7 @@ export function quorateStore<Store extends object>(
     throw invalidArgument('library', 'must be express-session, as in quorateStore(session, kv)');
   }
   checkInteger('ttlMs', ttlMs, 1, MAX_TTL_MS);
-  // A logout must count for the next request, whatever the defaults of `kv` and the clocks are.
+  // The next request must see a logout, regardless of the defaults of `kv` and of clock skew.
   const sessions = forSteps(kv.withCodec(json<SessionData>()))
     .namespace(prefix)
     .with({ consistency: 'LINEARIZABLE' });
@@ -75,12 +81,15 @@ export function quorateStore<Store extends object>(
       const found = await sessions.getEntry(id);
       if (found === undefined) return;
       const spareMs = (found.expiresAtMs ?? Infinity) - dueAtMs;
-      // Another request may have renewed it since this one began, so there may be more than the margin.
+      // Skip the write if the stored expiry is close enough. Twice the margin is allowed, because
+      // another request may have renewed the session since this one started.
       if (spareMs >= 0 && spareMs <= 2 * marginMs && hasCookie(found.value, renewed)) return;
-      // The stored cookie must be renewed too: the next `save` takes the session's life from it.
+      // Update the stored cookie too, because the next `save` derives the session's lifetime from
+      // it.
       return sessions.atomic(id, (held) => held && { ...held, ...renewed }, stored);
     };
-    // A page makes many requests at once. Their touches differ only by moments, within the margin.
+    // A web page makes many requests at once. Touches that have the same cookie and nearly the same
+    // expiry need not wait for each other.
     const likeness = JSON.stringify([timeless(renewed.cookie), Math.round(leftMs / marginMs)]);
     await order.change([id], renew, likeness);
   };
@@ -104,7 +113,10 @@ export function quorateStore<Store extends object>(
   });
 }
 
-/** How long the cookie lives, and how long the session is `stored`: undefined if not at all. */
+/**
+ * Computes the cookie's remaining time, the margin, and the TTL option with which to store the
+ * session. `ttlOption` is undefined if the session has expired and must be deleted.
+ */
 function lifeOf(data: SessionData, defaultMs: number) {
   // All three are `false` after `cookie.expires = false`.
   const { maxAge, originalMaxAge, expires } = data?.cookie ?? {};
@@ -125,7 +137,7 @@ function lifeOf(data: SessionData, defaultMs: number) {
   return { leftMs, marginMs, stored: storedMs > 0 ? lifetime(storedMs) : undefined };
 }
 
-/** Whether the cookies differ in nothing but the time that is left. */
+/** Returns whether two sessions' cookies are equal apart from their remaining time. */
 function hasCookie(held: SessionData, { cookie = held.cookie }: SessionData): boolean {
   return isDeepStrictEqual(timeless(held.cookie), timeless(cookie));
 }
@@ -134,6 +146,7 @@ function timeless(cookie: SessionData['cookie']): object {
   return { ...cookie, expires: undefined, maxAge: undefined };
 }
 
+/** Passes the outcome of `request` to a Node.js-style callback. */
 function answer(request: Promise<unknown>, tell: Done | undefined): void {
   request.then(
     (result) => callGuarded(() => tell?.(null, result)),

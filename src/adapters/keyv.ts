@@ -1,3 +1,5 @@
+// The storage adapter for the keyv caching library, versions 4 to 6.
+
 import { DEFAULT_PAGE_SIZE } from '../client/bulk/scan.js';
 import { bytesCodec } from '../client/codec.js';
 import { json } from '../client/json.js';
@@ -22,7 +24,7 @@ interface KeyvEntry {
   readonly ttl?: number | undefined;
 }
 
-/** The keys of one namespace of keyv. */
+/** The views of the store, as raw bytes and as JSON, for one keyv namespace. */
 interface Keys {
   readonly prefix: string;
   readonly bytes: Kv<Uint8Array>;
@@ -40,7 +42,10 @@ export class KeyvQuorate {
   readonly #strict: boolean;
   #keys: Keys | undefined;
   #servesKeyv6 = false;
-  /** For each `clear` of keyv 6 that is in progress: the key that it deletes next, and what to do then. */
+  /**
+   * For each keyv 6 `clear` in progress, maps the key that it will delete next to the function that
+   * handles that delete. See `#expectDeletes`.
+   */
   readonly #nextToClear = new Map<string, () => Promise<void>>();
 
   constructor(kv: Pick<Kv<unknown>, 'withCodec'>, options: KeyvStoreOptions = {}) {
@@ -107,7 +112,9 @@ export class KeyvQuorate {
   async *iterator<T>(namespace?: string): AsyncGenerator<[string, Awaited<T>], void> {
     const { values, order } = this.#own();
     const prefix = this.#servesKeyv6 && namespace !== this.namespace ? namespace : undefined;
-    // To clear a namespace, keyv 6 lists its keys without a look at any value.
+    // Keyv 6 clears a namespace by iterating over its keys without reading any value, and then
+    // deleting them one by one. To detect that, a getter on each value resets `toClear` when it is
+    // read.
     let toClear: string[] | undefined = prefix ? [] : undefined;
     const entries = await order.scan(async () => values.scan({ prefix }));
     for await (const entry of entries) {
@@ -132,8 +139,9 @@ export class KeyvQuorate {
   }
 
   /**
-   * Keyv 6 awaits the delete of each listed key before it asks for the next. So that these deletes
-   * travel together, only the last of each page waits, for all of them. No key is deleted unasked.
+   * Speeds up a keyv 6 `clear`, which awaits each key's delete before it requests the next. These
+   * deletes resolve immediately so that they can be sent together, and only the last one of each
+   * page waits for all of them. A key is deleted only once keyv requests it.
    */
   #expectDeletes(lastFirst: string[], sent: Promise<unknown>[]): void {
     const key = lastFirst.pop();
@@ -167,12 +175,15 @@ export class KeyvQuorate {
       (await bytes.batch(keys.map((key) => ({ type: 'delete', key })))).forEach(throwIfFailed);
       found.forEach(throwIfFailed);
       const held = new Set(found.map((one) => ('entry' in one ? one.entry?.keyText : undefined)));
-      // A key that is named twice was there only the first time.
+      // A key that is listed twice counts as existing only the first time.
       return keys.map((key) => held.delete(key));
     });
   }
 
-  /** Keyv 5 can be told not to prefix its keys, and `clear` must still spare other namespaces. */
+  /**
+   * Returns the views for the current namespace. The adapter adds its own namespace prefix, because
+   * keyv 5 can be configured not to, and `clear` must still leave other namespaces intact.
+   */
   #own(): Keys {
     const prefix = `${encodeURIComponent(this.namespace ?? '')}/`;
     if (this.#keys?.prefix === prefix) return this.#keys;

@@ -1,3 +1,5 @@
+// The driver for the unstorage library. Each item is stored as the bytes of one key.
+
 import { bytesCodec, textCodec } from '../client/codec.js';
 import type { Kv } from '../client/kv.js';
 import { callGuarded } from '../client/reason.js';
@@ -103,7 +105,10 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
   };
 }
 
-/** Bytes are copied, because the put may wait. Text becomes UTF-8, and anything else JSON. */
+/**
+ * Encodes a value for storage: text as UTF-8, binary data as is, and anything else as JSON. Binary
+ * data is copied, because the caller may modify it while the put waits.
+ */
 function bytesOf(value: unknown, strict: boolean): Uint8Array {
   if (typeof value === 'string') return textCodec.encode(value);
   if (tagOf(value) === 'ArrayBuffer') return new Uint8Array(value as ArrayBuffer).slice();

@@ -1,3 +1,6 @@
+// Codecs convert between application values and the bytes that the cluster stores. This file has
+// the public `Codec` interface, the built-in codecs, and the encoding helpers that the SDK shares.
+
 import { isUtf8 } from 'node:buffer';
 import { bufferOf } from '../core/bytes.js';
 import { invalidArgument, KvError } from '../core/errors.js';
@@ -65,7 +68,7 @@ export const jsonCodec: JsonCodec = {
     if (text === undefined) {
       throw invalidArgument('value', `cannot be written as JSON, got ${typeOf(value)}`);
     }
-    // The JSON of a promise is `{}`.
+    // A promise serializes as `{}`, so only such text needs a second pass to look for one.
     if (text.includes('{}')) JSON.stringify(value, refusePromise);
     return Buffer.from(text, 'utf8');
   },
@@ -80,15 +83,22 @@ export const jsonCodec: JsonCodec = {
   },
 };
 
-/** Marks the `encode` of the JSON codecs of all copies of this package (lossy-json.ts). */
+/**
+ * A marker property on the `encode` function of every JSON codec. `withLossCheck` uses it to
+ * recognize JSON codecs. The symbol is global, so it works across copies of this package.
+ */
 export const WRITES_JSON = Symbol.for('quorate.writesJson');
 
-/** Holds, on the `decode` of a JSON codec, its {@link JsonFormat}. */
+/** A property on the `decode` function of every JSON codec that holds its {@link JsonFormat}. */
 export const READS_JSON = Symbol.for('quorate.readsJson');
 
-/** The schema of a JSON codec, or `true` if it has none. Codecs of one format decode alike. */
+/**
+ * The schema of a JSON codec, or `true` if it has none. Codecs with the same format decode the same
+ * bytes to the same value.
+ */
 export type JsonFormat = object | true;
 
+/** Sets the two marker properties on the functions of `codec`, and returns `codec`. */
 export function markedAsJson<V>(codec: Codec<V>, format: JsonFormat): Codec<V> {
   Reflect.set(Reflect.get(codec, 'encode'), WRITES_JSON, true);
   Reflect.set(Reflect.get(codec, 'decode'), READS_JSON, format);
@@ -97,7 +107,10 @@ export function markedAsJson<V>(codec: Codec<V>, format: JsonFormat): Codec<V> {
 
 markedAsJson(jsonCodec, true);
 
-/** The fields of a JSON object, unchecked. None if the bytes are anything else. */
+/**
+ * Parses a JSON object without validating its fields. Returns no fields if the bytes are missing or
+ * hold anything else.
+ */
 export function objectIn<T>(bytes: Uint8Array | undefined): Partial<T> {
   try {
     return Object(bytes && jsonCodec.decode(bytes)) as Partial<T>;
@@ -107,8 +120,8 @@ export function objectIn<T>(bytes: Uint8Array | undefined): Partial<T> {
 }
 
 /**
- * UTF-8 bytes. Refuses half a surrogate pair: UTF-8 would replace each of them by the same
- * character, so different keys would become one.
+ * Encodes text as UTF-8. Rejects unpaired surrogates, because UTF-8 would replace them all with the
+ * same character and different keys would collide. `field` names the argument in errors.
  */
 export function encodeText(field: string, text: unknown): Uint8Array {
   if (typeof text !== 'string') {
@@ -121,10 +134,10 @@ export function encodeText(field: string, text: unknown): Uint8Array {
   return bytes;
 }
 
-/** Undefined when the bytes are not UTF-8. */
+/** Decodes UTF-8 text. Returns undefined if the bytes are not valid UTF-8. */
 export function decodeText(bytes: Uint8Array): string | undefined {
   const text = bufferOf(bytes).toString();
-  // Bad bytes become this character, so text without it needs no check.
+  // Invalid bytes decode to U+FFFD, so text without that character needs no validation.
   return text.includes('\uFFFD') && !isUtf8(bytes) ? undefined : text;
 }
 
@@ -137,12 +150,14 @@ export function isThenable(value: unknown): value is PromiseLike<unknown> {
   );
 }
 
+/** A `JSON.stringify` replacer that throws if it meets a promise. */
 function refusePromise(key: string, value: unknown): unknown {
   if (!isThenable(value)) return value;
   const place = key === '' ? 'is a promise' : `holds a promise as ${JSON.stringify(key)}`;
   throw invalidArgument('value', `${place}: await it first`);
 }
 
+/** Returns the class or type name of a value, for error messages. */
 export function typeOf(value: unknown): string {
   if (value === null) return 'null';
   return typeof value === 'object' ? (value.constructor?.name ?? 'object') : typeof value;
@@ -152,7 +167,10 @@ function unreadable(message: string, cause?: unknown): KvError {
   return new KvError('INVALID_ARGUMENT', message, { cause });
 }
 
-/** Throws if an `update` has returned a promise, whose rejection must then not end the process. */
+/**
+ * Returns the result of an application's `update` callback, or throws if it is a promise. The
+ * promise gets a handler, so that an unhandled rejection cannot crash the process.
+ */
 export function checkSynchronous<T>(result: T): T {
   if (!isThenable(result)) return result;
   result.then(undefined, () => undefined);

@@ -1,3 +1,6 @@
+// The implementation of `connect` and `createClient`, with the clock, timers, randomness and
+// network passed in as `ports`. connect.ts passes the real ones; tests and simulations pass fakes.
+
 import { NO_BYTES } from '../core/bytes.js';
 import { textCodec, type Codec } from './codec.js';
 import { throwIfFired } from './requests/signals.js';
@@ -21,7 +24,7 @@ import { checkDefaults, KNOWN } from './requests/known-options.js';
 
 const DEFAULT_CONNECT_TIMEOUT_MS = 5_000;
 
-/** `connect` takes its endpoints alone in place of options. */
+/** Converts the shorthand `connect(endpoints)` to an options object. */
 export function namedOptions<V>(
   options: string | readonly string[] | ConnectOptions<V>,
 ): ConnectOptions<V> {
@@ -30,7 +33,7 @@ export function namedOptions<V>(
   return options as ConnectOptions<V>;
 }
 
-/** `connect` with the given clock, timers, randomness and network, for tests and simulations. */
+/** Implements `connect`: creates a client, and waits for the first node to respond. */
 export async function connectThrough<V = string>(
   options: string | readonly string[] | ConnectOptions<V>,
   ports: ClientPorts,
@@ -54,7 +57,7 @@ export async function connectThrough<V = string>(
   return kv;
 }
 
-/** `createClient` with the given clock, timers, randomness and network. */
+/** Implements `createClient`: creates a client that connects on its first call. */
 export function createClientThrough<V = string>(
   options: ClientOptions<V>,
   ports: ClientPorts,
@@ -78,7 +81,7 @@ function unconnected<V>(
   return new Keyspace(connection, NO_BYTES, codec, profile);
 }
 
-/** The connection of what `connect` has returned, for calls outside the public interface. */
+/** Returns the internal `Connection` of a Kv, for code that needs more than the public API. */
 export function connectionOf(connected: object): Connection {
   return transactorOf(connected as Kv<unknown>).parts.connection;
 }

@@ -62,7 +62,10 @@ export function createClient<V>(
   return createClientThrough(named, ...systemFor(named));
 }
 
-/** The real clock and network, and the endpoints that the identity names. */
+/**
+ * Creates the real clock, timers, randomness and gRPC network. Also returns the endpoints listed in
+ * the TLS identity, if any, which are the default endpoints.
+ */
 function systemFor({
   identity,
 }: Pick<ClientOptions, 'identity'>): [ClientPorts, string | undefined] {

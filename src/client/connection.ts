@@ -41,51 +41,70 @@ export interface ClientPorts extends Omit<SystemPorts, 'log'> {
   readonly linker: Linker;
 }
 
+/** How long `close` waits for pending calls before it cancels them. */
 const CLOSE_GRACE_MS = 5_000;
 
 /**
- * One connection to a cluster, shared by every Kv made from it: links to the nodes, the clock for
- * versions, the retry budget, and the requests in flight.
+ * The state shared by every Kv that comes from one `connect()`: the links to the nodes, the clock
+ * that generates write versions, the retry budget, and the requests in flight.
  *
- * It dials at its first use. Until a node greets, requests wait as they do when all nodes are away.
+ * The connection dials its endpoints on first use. A node completes the handshake with a `Welcome`,
+ * which reports the cluster's time, limits and members. Until the first one arrives, requests wait
+ * as they do when all nodes are down.
  */
 export class Connection {
+  /** The known nodes and their health. It chooses the node for each request. */
   readonly map: ClusterMap;
   readonly budget = new RetryBudget();
   readonly hedging: Hedging;
   readonly lagging = new LaggingNodes(this);
+  /** Limits the number of requests in flight, and enforces their deadlines. */
   readonly window: RequestWindow;
+  /** Makes calls on the same key take effect in the order in which they were made. */
   readonly order = new KeyOrder();
+  /** The batch items that have not started yet, which later calls must not overtake. */
   readonly backlog = new Backlog();
+  /** The versions that this connection wrote last, for read-your-writes. */
   readonly recentWrites = new RecentWrites();
+  /** How this connection last held each lock, so that it gives other clients a turn. */
   readonly leaseTurns = new LeaseTurns();
+  /** Limits, per lock, how many of this connection's waiters are in the cluster's queue. */
   readonly leaseLines = new KeyWindows<string>(LOCK_WINDOW);
-  /** A commit costs as much as thirty puts. A full `window` of them would outlast their timeouts. */
+  /**
+   * Limits the transaction commits in flight. A commit costs as much as thirty puts, so a full
+   * `window` of commits would not finish within their timeouts.
+   */
   readonly commits = new Window(COMMIT_WINDOW, OldestFirstQueue);
   readonly watchLinks: WatchLinks;
   readonly timers: Timers;
   readonly sleepClock: SleepClock;
-  /** The leases whose keys are watched (locks/lease.ts). */
+  /** The lock and election leases whose keys are being watched (locks/lease.ts). */
   readonly watchedLeases = new Set<object>();
-  /** For giving up on an answer. Not for the end of a lease, which must never be late. */
+  /**
+   * Timers for response timeouts. They fire late after an event loop stall, so do not use them for
+   * lease expiry, which must never be late.
+   */
   readonly deadlines: Timers;
-  /** Called when another cluster has taken the place of this connection's. */
+  /** Listeners to call when the endpoints turn out to belong to a different cluster. */
   readonly onReplaced = new Set<() => void>();
-  /** Until a node tells them, the widest that a cluster can have. */
+  /** The cluster's size limits. Until a node reports them, these are the largest possible. */
   limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: MAX_VALUE_BYTES };
   readonly #clock: Clock;
   readonly #random: Random;
   readonly #serverClock: ServerClock;
+  /** Generates write versions. It is replaced at the first handshake with a cluster. */
   #stamps: Stamps | undefined;
   #stopPings: CancelTimer | undefined;
-  /** The endpoints, until they are dialled. */
+  /** The initial endpoints. Undefined once they have been dialed. */
   #undialled: readonly string[] | undefined;
   #isGreeted = false;
+  /** Callbacks with which pending `waitUntilConnected` calls recheck the connection's state. */
   readonly #awaitingGreeting = new Set<() => void>();
 
+  /** The earliest time at which `resyncClock` may measure again. */
   #resyncAgainMs = 0;
   readonly #leaving = new AbortController();
-  /** All requests have finished or were cancelled. */
+  /** True once closing has ended its grace period, so that no request may be sent any more. */
   #isClosed = false;
   #closing: Promise<void> | undefined;
 
@@ -113,15 +132,17 @@ export class Connection {
     this.hedging = new Hedging(this.map, this.budget, this.lagging);
   }
 
-  /** Whether a node has answered, and so has told the cluster's time, limits and members. */
+  /** Whether any node has completed the handshake since the connection was created. */
   get isGreeted(): boolean {
     return this.#isGreeted;
   }
 
   /**
-   * Resolves when one of the endpoints has answered. Rejects with UNAVAILABLE if none has within
-   * `timeoutMs`, with the reason for each; at once if all refuse for good, or the connection is closed;
-   * with CANCELLED if `signal` fires.
+   * Resolves when any endpoint has completed the handshake. Rejects:
+   *
+   * - with UNAVAILABLE and the reason for each endpoint, if none responds within `timeoutMs`;
+   * - immediately, if all endpoints refuse this client permanently or the connection is closed;
+   * - with CANCELLED, if `signal` is aborted.
    */
   greeted(timeoutMs: number | undefined, signal?: AbortSignal): Promise<void> {
     return new Promise((resolve, reject) => {
@@ -155,19 +176,21 @@ export class Connection {
   }
 
   /**
-   * Runs a call of the application that takes several steps, unless the connection is closing.
-   * `close` waits for it. Its requests must use a Kv of `forSteps`, or they would be refused as new.
+   * Runs an application call that needs several requests, or rejects if the connection is closing.
+   * `close` waits for the call. Its requests must use a Kv from `forSteps`, or they would be
+   * rejected as new calls during the close. `isStep` is as in {@link checkOpen}.
    */
   async call<T>(steps: () => Promise<T>, isStep = false): Promise<T> {
     this.checkOpen(isStep);
     return this.window.during(steps);
   }
 
+  /** Returns the time on the monotonic clock. */
   nowMs(): number {
     return this.#clock.monotonicMs();
   }
 
-  /** The time of the cluster, as far as this connection can tell. */
+  /** Returns this connection's estimate of the cluster's wall time. */
   wallMs(): number {
     return this.#serverClock.wallMs();
   }
@@ -181,8 +204,8 @@ export class Connection {
   }
 
   /**
-   * A version above every version that this connection has read or written, except those too far
-   * ahead for a healthy node to accept.
+   * Generates a write version. It is above every version that this connection has read or written,
+   * except those too far in the future for a healthy node to accept.
    */
   stamp(): Version {
     const version = (this.#stamps ??= this.#stampsFor(DEFAULT_MAX_DRIFT_MS)).next();
@@ -191,12 +214,16 @@ export class Connection {
     return version;
   }
 
-  /** Gives later requests another writer id. See SERIAL in core/paxos/dedup-table.ts. */
+  /**
+   * Switches to a new writer id. A key remembers only the last serial request of each writer, so
+   * this keeps later requests from evicting an outcome that a caller may still query. See `SERIAL`
+   * in core/paxos/dedup-table.ts.
+   */
   changeWriter(): void {
     this.#stamps?.changeWriter();
   }
 
-  /** See {@link Stamps.observe}. */
+  /** Records a version seen in a response, so that later stamps are above it. */
   observe(version: Version): void {
     this.#stamps?.observe(version);
   }
@@ -205,15 +232,18 @@ export class Connection {
     return backoffMs(backoff, retry, this.#random.fraction());
   }
 
-  /** A random hash, to spread requests without a key over the nodes. */
+  /** Returns a random key hash, which spreads requests that have no key over the nodes. */
   anyHash(): number {
     return Math.floor(this.#random.fraction() * 0x1_0000_0000);
   }
 
   /**
-   * The code for {@link unreachable}. A refusal ends watches and is not retryable, so it
-   * takes half of the nodes. Fewer may have a bad certificate or clock, while the others restart.
-   * A proxy that had a route before and answers HTTP 404 now is being deployed, so that is an outage.
+   * Returns the error code to report when no node can be reached. It is UNAVAILABLE unless at least
+   * half of the nodes refuse this client, because a refusal is not retryable and ends watches. A
+   * minority may just have a bad certificate or clock while the others restart.
+   *
+   * NOT_SUPPORTED (HTTP 404) from a proxy that worked earlier does not count as a refusal: the
+   * proxy is being redeployed, which is an outage.
    */
   unreachableCode(): ErrorCode {
     const { nodes } = this.map;
@@ -224,7 +254,7 @@ export class Connection {
     return code ?? 'UNAVAILABLE';
   }
 
-  /** Why no node can be reached: the reason for each endpoint, in one line. */
+  /** Explains in one line why no node can be reached, with the reason for each endpoint. */
   unreachable(): string {
     const reasons = this.map.nodes.map(({ name, endpoint, foreign, failure, link }) => {
       const waiting = `no answer yet${link.step === undefined ? '' : ` to the ${link.step}`}`;
@@ -235,27 +265,27 @@ export class Connection {
   }
 
   /**
-   * Throws UNAVAILABLE if the connection is being closed. With `isStep` the request belongs to a
-   * call that began earlier, and is refused only once the connection is closed. Every call passes
-   * here, so the first one dials.
+   * Throws UNAVAILABLE if the connection is closing. `isStep` means that the request is part of a
+   * call that started earlier, so it is rejected only once the connection is fully closed. Every
+   * call passes through here, so this is also where the first call dials the endpoints.
    */
   checkOpen(isStep = false): void {
     if (isStep ? this.#isClosed : this.leaving.aborted) throw closedError();
     this.#dial();
   }
 
-  /** Fires when the connection begins to close. Work without a deadline must end then. */
+  /** Aborted when the connection starts to close. Work that has no deadline must stop then. */
   get leaving(): AbortSignal {
     return this.#leaving.signal;
   }
 
-  /** Starts an operation. An answer, its deadline or its caller will end it. */
+  /** Starts a request. It ends with a response, at its deadline, or when its caller cancels it. */
   start(operation: Queued): void {
     this.budget.deposit();
     this.window.add(operation, this.nowMs());
   }
 
-  /** Resolves after `delayMs`, or when one of the signals fires. */
+  /** Resolves after `delayMs`, or as soon as one of the signals is aborted. */
   pause(delayMs: number, ...signals: readonly (AbortSignal | undefined)[]): Promise<void> {
     if (signals.some((signal) => signal?.aborted)) return Promise.resolve();
     return new Promise((resolve) => {
@@ -271,7 +301,7 @@ export class Connection {
     });
   }
 
-  /** Resolves when the permit waits no more, at `untilMs`, or when the signal fires. */
+  /** Resolves when the permit is granted or refused, at `untilMs`, or when `signal` is aborted. */
   async waitFor(permit: Permit, untilMs: number, signal: AbortSignal): Promise<void> {
     const decided = new AbortController();
     permit.onDecided = () => decided.abort(permit);
@@ -280,8 +310,8 @@ export class Connection {
   }
 
   /**
-   * A random time between half of `atMostMs` and `atMostMs`, so that clients that wait for the same
-   * thing do not all ask at once.
+   * Returns a random delay between half of `maxMs` and `maxMs`, so that clients that wait for the
+   * same event do not all send their requests at once.
    */
   spread(atMostMs: number): number {
     return atMostMs * (1 - this.#random.fraction() / 2);
@@ -292,7 +322,7 @@ export class Connection {
     return Buffer.from(this.#random.bytes(8)).toString('hex');
   }
 
-  /** Measures the clocks of all nodes again, because a version was refused. */
+  /** Measures the clocks of all nodes again. Called when a node has rejected a version. */
   resyncClock(): void {
     const nowMs = this.nowMs();
     if (nowMs < this.#resyncAgainMs) return;
@@ -333,7 +363,10 @@ export class Connection {
     this.map.open(endpoints);
   }
 
-  /** Set if it is useless to wait for a greeting. */
+  /**
+   * Returns an error if waiting for a handshake is pointless, because the connection is closed or
+   * every endpoint has refused this client.
+   */
   #refusal(): KvError | undefined {
     if (this.#isClosed) return closedError();
     const { nodes, refused } = this.map;
@@ -349,6 +382,7 @@ export class Connection {
     for (const look of this.#awaitingGreeting) look();
   }
 
+  /** Handles a completed handshake with a node. */
   #onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void {
     node.offsets.clear();
     this.#measured(node, welcome.wallMs, roundTripMs);
@@ -359,7 +393,7 @@ export class Connection {
     if (this.#isGreeted) return;
     this.#isGreeted = true;
     this.#stamps = this.#stampsFor(welcome.maxDriftMs);
-    // New stamps must have the order of the old ones.
+    // Requests made before the first handshake get new versions, in the order of their old ones.
     const early = this.window.all().sort((a, b) => compareVersions(a.version, b.version));
     for (const operation of early) operation.greeted(this.nowMs());
     this.#tellAwaiting();
@@ -373,7 +407,10 @@ export class Connection {
     });
   }
 
-  /** Ends what belonged to the old cluster. See "Cluster replacement" in docs/guarantees.md. */
+  /**
+   * Discards the state of the old cluster after the endpoints have turned out to belong to a new
+   * one. See "Cluster replacement" in docs/guarantees.md.
+   */
   #changeCluster(welcome: Welcome): void {
     process.emitWarning(
       `The endpoints of a Quorate connection now belong to another cluster, "${welcome.clusterName}" ` +

@@ -21,6 +21,7 @@ interface SchemaIssue {
   readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
 }
 
+/** The maximum number of validation issues that an error message lists. */
 const ISSUES_NAMED = 3;
 
 /**
@@ -44,6 +45,7 @@ export function json<V>(schema?: StandardSchema<V>): Codec<V> {
   return markedAsJson({ name: 'json', encode, decode }, schema);
 }
 
+/** Returns the validated value, or throws INVALID_ARGUMENT with the schema's issues. */
 function checked<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V {
   if (isThenable(result)) {
     // Nobody awaits the promise. Without a handler its rejection would end the process.
@@ -60,7 +62,7 @@ function checked<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V {
   throw invalidArgument('value', `does not fit the schema: ${named.join('; ')}${rest}`);
 }
 
-/** `address.street: must be a string`. */
+/** Formats an issue as in `address.street: must be a string`. */
 function describeIssue({ message, path = [] }: SchemaIssue): string {
   const keys = path.map((part) => String(typeof part === 'object' ? part.key : part));
   return keys.length === 0 ? message : `${keys.join('.')}: ${message}`;

@@ -1,15 +1,19 @@
+// Converts between the keys that the application uses and the keys that the cluster stores. A
+// stored key is the prefix of a namespace (see `kv.namespace`) followed by the application's key.
+
 import { invalidArgument } from '../core/errors.js';
 import { checkKey, type Limits } from '../core/limits.js';
 import { isBytes, sharedByAllCopies } from '../core/realms.js';
 import { encodeText, typeOf } from './codec.js';
 import type { Key } from './options.js';
 
-/** The key with the prefix of its namespace. A copy, so the caller may change its own bytes. */
+/** Returns `prefix` followed by `key`. The result is a copy, so the caller may reuse its bytes. */
 export function keyBytes(prefix: Uint8Array, key: Key, field = 'key'): Uint8Array {
   if (typeof key !== 'string' && !isBytes(key)) {
     throw invalidArgument(field, `must be a string or a Uint8Array, got ${typeOf(key)}`);
   }
   const own = typeof key === 'string' ? encodeText(field, key) : key;
+  // A string has just been encoded into a new buffer, which needs no second copy.
   if (prefix.length === 0 && own !== key) return own;
   const bytes = Buffer.allocUnsafe(prefix.length + own.length);
   if (prefix.length > 0) bytes.set(prefix);
@@ -17,7 +21,7 @@ export function keyBytes(prefix: Uint8Array, key: Key, field = 'key'): Uint8Arra
   return bytes;
 }
 
-/** As {@link keyBytes}, but throws if the key is too long, or empty apart from the prefix. */
+/** Like {@link prefixKey}, but throws if the key is empty or too long. */
 export function storedKey(prefix: Uint8Array, key: Key, limits: Limits): Uint8Array {
   const bytes = keyBytes(prefix, key);
   const problem =
@@ -28,7 +32,10 @@ export function storedKey(prefix: Uint8Array, key: Key, limits: Limits): Uint8Ar
   return bytes;
 }
 
-/** The key without the prefix. Copied, because a view would keep its page in memory. */
+/**
+ * Returns a stored key without its prefix, tagged with that prefix for {@link namespaceOf}. The
+ * result is a copy, because a view would keep a whole scan page in memory.
+ */
 export function ownKey(prefix: Uint8Array, key: Uint8Array): Uint8Array {
   const start = prefix.length;
   const own = new Uint8Array(key.length - start);
@@ -37,12 +44,18 @@ export function ownKey(prefix: Uint8Array, key: Uint8Array): Uint8Array {
   return new KeyOfNamespace(own, prefix) as unknown as Uint8Array;
 }
 
-/** The prefix that {@link ownKey} took off. Undefined for any other bytes. */
+/**
+ * Returns the prefix that {@link stripPrefix} removed from `key`, or undefined if `key` did not
+ * come from that function.
+ */
 export function namespaceOf(key: unknown): Uint8Array | undefined {
   return KeyOfNamespace.prefixOf(key);
 }
 
-/** A subclass adds its private fields to the object that this constructor returns. */
+/**
+ * A base class whose constructor returns its argument. That object becomes `this` in a subclass,
+ * which can therefore add private fields to an existing object.
+ */
 // oxlint-disable-next-line typescript/no-extraneous-class
 class Given {
   constructor(target: object) {
@@ -51,8 +64,9 @@ class Given {
 }
 
 /**
- * A transaction must notice an entry of another namespace, also in a copy such as `{ ...entry }`.
- * So the prefix is a private field of the key's bytes. A WeakMap would slow scans down.
+ * Tags a key's bytes with the prefix of its namespace, in a private field. This lets a transaction
+ * detect an entry from another namespace, even in a copy such as `{ ...entry }`. A WeakMap would do
+ * the same, but would slow down scans.
  */
 class OwnKeyOfNamespace extends Given {
   readonly #prefix: Uint8Array;
@@ -67,4 +81,5 @@ class OwnKeyOfNamespace extends Given {
   }
 }
 
+// All copies of this package in a process must use one class, to read each other's tags.
 const KeyOfNamespace = sharedByAllCopies('KeyOfNamespace', OwnKeyOfNamespace);

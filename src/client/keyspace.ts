@@ -108,17 +108,24 @@ type UpdateOne<V> = (current: V | undefined) => V | undefined;
 type UpdateAll = (current: unknown[]) => readonly unknown[];
 
 /**
- * The Kv of the public interface: the keys under one prefix, with one codec and one set of
- * defaults. Several of them share a connection.
+ * The implementation of the public {@link Kv} interface, where its methods are documented. A
+ * Keyspace is a view of the keys under one prefix, with one codec and one set of default options.
+ * Many views share a connection.
+ *
+ * A typical method validates its options, merges them with the defaults into a *plan*, encodes the
+ * key and value, and starts a request on the connection. A parameter named `extra` exists only to
+ * warn JavaScript callers who pass options to a method that takes none.
  */
 export class Keyspace<V> implements Kv<V> {
   readonly #connection: Connection;
   readonly #prefix: Uint8Array;
   readonly #codec: Codec<V>;
+  /** The default plans for reads and for writes. */
   readonly #profile: Profile;
-  /** The plan of `cas`, `atomic` and counters, which are always LINEARIZABLE. */
+  /** The default plan of `cas`, `atomic` and counters, which are always LINEARIZABLE. */
   readonly #linear: Plan;
   readonly #transactor: Transactor<V>;
+  /** Turn a stored record into the result of `get` and of `getEntry`, respectively. */
   readonly #values: Reader<V>;
   readonly #entries: Reader<Entry<V>>;
 
@@ -274,11 +281,12 @@ export class Keyspace<V> implements Kv<V> {
     });
   }
 
-  /** Checks the options only when the iteration begins. */
+  /** Yields the pages of a scan. The options are validated only when the iteration begins. */
   async *#scan(options: ScanOptions, countOnly = false): AsyncGenerator<ScannedPage, void, void> {
     checkOptions(this.#connection, 'scan', KNOWN.scan, options);
     const { read } = this.#profile;
-    // No scan is LINEARIZABLE. Only one that asks for that level itself is refused.
+    // Scans do not support LINEARIZABLE. As a default it falls back to QUORUM; as an explicit
+    // option it is rejected.
     const plan = this.#plan(
       read.level === 'LINEARIZABLE' ? { ...read, level: 'QUORUM' } : read,
       options,
@@ -330,10 +338,15 @@ export class Keyspace<V> implements Kv<V> {
     return updated as Promise<never>;
   }
 
+  /** Gives other SDK modules access to this view's internals, through a symbol key. */
   get [TRANSACTOR](): Transactor<V> {
     return this.#transactor;
   }
 
+  /**
+   * Returns a view whose requests count as steps of a call that is already running, so they are
+   * still accepted while the connection closes.
+   */
   [FOR_STEPS](): Keyspace<V> {
     const { read, write } = this.#profile;
     const profile = { read: { ...read, isStep: true }, write: { ...write, isStep: true } };
@@ -410,7 +423,7 @@ export class Keyspace<V> implements Kv<V> {
     checkOptions(this.#connection, 'touch', KNOWN.touch, options);
     const { ttlMs, timeoutMs, signal } = options;
     if (ttlMs === undefined) throw invalidArgument('ttlMs', 'is missing');
-    // As bytes, because a codec need not write exactly what it has read.
+    // Rewrite the raw bytes, because a codec might not encode exactly what it decoded.
     const bytes = this.withCodec(bytesCodec);
     return (await bytes.atomic(key, (value) => value, { ttlMs, timeoutMs, signal })).changed;
   }
@@ -479,7 +492,7 @@ export class Keyspace<V> implements Kv<V> {
     return new Keyspace(this.#connection, this.#prefix, this.#codec, profile);
   }
 
-  /** For adapters, which check their options as their connection does. */
+  /** Whether unknown options are errors. Adapters use it to validate their own options. */
   get strict(): boolean {
     return this.#connection.strict;
   }
@@ -500,7 +513,7 @@ export class Keyspace<V> implements Kv<V> {
     return this.#connection.close();
   }
 
-  /** Runs a call of several requests, which `close` waits for. */
+  /** Runs a call that needs several requests. `close` waits for it to finish. */
   #inSteps<T>(steps: (kv: Keyspace<V>) => Promise<T>): Promise<T> {
     return this.#connection.call(() => steps(this[FOR_STEPS]()), this.#profile.read.isStep);
   }
@@ -510,6 +523,7 @@ export class Keyspace<V> implements Kv<V> {
     return profileWith(this.#profile, defaults);
   }
 
+  /** Creates the namespace and other dependencies of one queue, stream or CRDT (`merging…`). */
   #context(kind: string, name: string, profile = this.#profile): PatternContext {
     const own = prefixOf(kind, name);
     const { level, zone, timeoutMs } = profile.write;
@@ -519,6 +533,7 @@ export class Keyspace<V> implements Kv<V> {
     return { kv, id, timeoutMs, connection: this.#connection };
   }
 
+  /** Creates the object that implements locks and elections for this view. */
   #leases(): Leases {
     const { read, write } = this.#profile;
     const profile = { read: { ...read, isOfLock: true }, write: { ...write, isOfLock: true } };
@@ -545,6 +560,10 @@ export class Keyspace<V> implements Kv<V> {
     return result.promise;
   }
 
+  /**
+   * Merges `options` into the defaults in `base`. Throws if they are invalid, the connection is
+   * closing, or the signal is already aborted.
+   */
   #plan(
     base: Plan,
     options: (ReadOptions & PutOptions) | BatchOptions | undefined,
@@ -560,11 +579,15 @@ export class Keyspace<V> implements Kv<V> {
     return plan;
   }
 
+  /** Returns the key with this view's prefix. Throws if it is empty or too long. */
   storedKey(key: Key): Uint8Array {
     return storedKey(this.#prefix, key, this.#connection.limits);
   }
 
-  /** The key of a request that begins now. Earlier batches start their items of that key first. */
+  /**
+   * Returns the stored key for a request that is about to start. To preserve call order, it first
+   * starts the items of earlier batches that have the same key.
+   */
   #keyOfRequest(key: Key): Uint8Array {
     const bytes = this.storedKey(key);
     this.#connection.backlog.startBefore(bytes);
@@ -578,7 +601,7 @@ export class Keyspace<V> implements Kv<V> {
     return bytes;
   }
 
-  /** Copies the value: a batch may send it after the caller has changed it. */
+  /** Encodes into a copy, because a batch may send the value after the caller has changed it. */
   #encodeCopy(value: V): Uint8Array {
     return new Uint8Array(this.#encode(value));
   }

@@ -158,7 +158,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * Determines whether a LINEARIZABLE write or a transaction took effect. Pass the `requestId` from
    * its result or error, on a Kv of any namespace.
    *
-   * The answer is final: if the write has not taken effect yet, this call prevents it from doing
+   * The result is final: if the write has not taken effect yet, this call prevents it from doing
    * so. A key remembers its last 127 LINEARIZABLE requests for up to about a minute, so a hot key
    * forgets them much sooner. A write at another consistency level also clears this history.
    *

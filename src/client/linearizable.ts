@@ -1,3 +1,6 @@
+// The public option and result types of the features that are built on LINEARIZABLE requests:
+// compare-and-set, `atomic`, locks, leader elections and counters.
+
 import type { Receipt } from '../core/quorums/receipt.js';
 import type { Version } from '../core/records/version.js';
 import type { Entry, PutOptions } from './options.js';

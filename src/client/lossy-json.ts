@@ -1,3 +1,7 @@
+// Detects data that `JSON.stringify` would silently lose, such as a Set, NaN or a Buffer, whenever
+// the application writes a value with a JSON codec. A loss causes a process warning, or an error if
+// the connection has the `strict` option.
+
 import { invalidArgument } from '../core/errors.js';
 import { sharedByAllCopies, tagOf } from '../core/realms.js';
 import { READS_JSON, typeOf, WRITES_JSON, type Codec, type JsonFormat } from './codec.js';
@@ -8,11 +12,14 @@ export type JsonPath = readonly (string | number)[];
 /** A part of a value that JSON writes as `{}` or `null`, or otherwise cannot give back. */
 interface Loss {
   readonly path: JsonPath;
+  /** A description for the message, such as "a Set" or "NaN". */
   readonly what: string;
 }
 
 const ADVICE = 'Store a plain object, an array, a string or a finite number in its place.';
-/** Paths may contain ids, and so be ever new. */
+/**
+ * Bounds the set of emitted warnings. Paths may contain ids, so there can be any number of them.
+ */
 const MAX_WARNINGS = 100;
 const warned = sharedByAllCopies('lossyJsonWarnings', new Set<string>());
 const NO_PATH: JsonPath = [];
@@ -22,15 +29,16 @@ interface CheckedCodec<V> extends Codec<V> {
 }
 
 /**
- * If `codec` writes JSON, the result warns of values that would be lost, once for each path. With
- * `strict` it refuses them. Codecs belong to no connection, so they cannot decide that themselves.
+ * Wraps a JSON codec so that it warns, once per path, about values that would be lost, or rejects
+ * them if `strict` is set. Other codecs are returned unchanged. A codec cannot do this itself,
+ * because `strict` is an option of the connection.
  */
 export function withLossCheck<V>(codec: Codec<V>, strict: boolean): Codec<V> {
   if (!(WRITES_JSON in Reflect.get(codec, 'encode'))) return codec;
   const checked: CheckedCodec<V> = {
     name: codec.name,
     encode(value) {
-      // Encoding comes first, because it refuses a value with a cycle.
+      // Encode first: it rejects circular values, on which `findLoss` would never end.
       const bytes = codec.encode(value);
       reportLoss(value, NO_PATH, strict);
       return bytes;
@@ -70,6 +78,7 @@ export function formatPath(path: JsonPath): string {
 
 function report(problem: string, strict: boolean): void {
   if (strict) throw invalidArgument('value', problem);
+  // Paths that differ only in digits, such as array indexes, share one warning.
   const kind = problem.replaceAll(/\d+/g, '');
   if (warned.has(kind) || warned.size === MAX_WARNINGS) return;
   warned.add(kind);
@@ -80,7 +89,10 @@ function report(problem: string, strict: boolean): void {
   });
 }
 
-/** The first loss. Runs for every value that is written, so it allocates nothing until it finds one. */
+/**
+ * Returns the first part of `value` that JSON would lose. `key` is passed to `toJSON`, as
+ * `JSON.stringify` does. This runs on every write, so it allocates nothing unless it finds a loss.
+ */
 export function findLoss(value: unknown, key: string | number = ''): Loss | undefined {
   if (typeof value === 'number') return Number.isFinite(value) ? undefined : lossOf(String(value));
   if (typeof value !== 'object' || value === null) return undefined;
@@ -96,7 +108,7 @@ function findLossInParts(value: object): Loss | undefined {
   if (Array.isArray(value)) {
     for (let at = 0; at < value.length; at++) {
       const item: unknown = value[at];
-      // An object leaves out such a field, but an array writes null.
+      // `JSON.stringify` omits these values from an object, but turns them into null in an array.
       const isNull = item === undefined || typeof item === 'function' || typeof item === 'symbol';
       const loss = isNull ? lossOf(item ? `a ${typeof item}` : 'undefined') : findLoss(item, at);
       if (loss !== undefined) return { ...loss, path: [at, ...loss.path] };

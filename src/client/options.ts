@@ -1,3 +1,5 @@
+// The public option and result types for connecting, and for gets, puts, scans and batches.
+
 import type { Consistency } from '../core/quorums/consistency.js';
 import type { ErrorCode, KvError } from '../core/errors.js';
 import type { Receipt } from '../core/quorums/receipt.js';
@@ -149,7 +151,10 @@ export interface ConnectOptions<V = string> extends ClientOptions<V> {
   readonly signal?: AbortSignal | undefined;
 }
 
-/** What the SDK uses of OpenTelemetry. A copy of its own might not see the application's spans. */
+/**
+ * The subset of OpenTelemetry's `trace` API that the SDK uses. The application passes it in,
+ * because a separate copy of the library might not see the application's spans.
+ */
 export interface TraceApi {
   getActiveSpan(): TraceSpan | undefined;
   setSpan(context: TraceContext, span: TraceSpan): TraceContext;

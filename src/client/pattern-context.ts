@@ -1,3 +1,6 @@
+// Helpers shared by the patterns: queues, streams and merging (CRDT) types, which the SDK builds on
+// top of ordinary keys.
+
 import { invalidArgument, KvError } from '../core/errors.js';
 import { encodeText } from './codec.js';
 import { json } from './json.js';
@@ -6,25 +9,29 @@ import type { Connection } from './connection.js';
 import { reportExtra } from './requests/known-options.js';
 import { forSteps } from './steps.js';
 
-/** What one queue, stream or merging type is built on. */
+/** The dependencies of one queue, stream or merging type. */
 export interface PatternContext {
   /** The namespace that holds its keys. */
   readonly kv: Kv<unknown>;
   /** Unique among the queues, streams and merging types of one connection. */
   readonly id: string;
   readonly timeoutMs: number;
-  /** Used only for time, randomness, taking turns, and to notice that the connection closes. */
+  /** Used only for time, randomness, queuing calls, and noticing that the connection is closing. */
   readonly connection: Connection;
 }
 
-/** Returns the context with a Kv of {@link forSteps}. */
+/**
+ * Returns a copy of the context whose Kv keeps working while the connection closes. See
+ * {@link allowWhileClosing}.
+ */
 export function contextForSteps(context: PatternContext): PatternContext {
   return { ...context, kv: forSteps(context.kv) };
 }
 
 /**
- * Builds async methods that take no options, and makes each a call that `close` waits for. An extra
- * argument is reported. Parameters must have no defaults, because `length` does not count those.
+ * Builds an object of async methods that take no options, and wraps each method so that `close`
+ * waits for it and an unexpected extra argument is reported. The methods' parameters must have no
+ * defaults, because `Function.length` does not count those.
  */
 export function asCalls<T extends object>(
   context: PatternContext,
@@ -44,23 +51,32 @@ export function asCalls<T extends object>(
   return Object.fromEntries(calls) as T;
 }
 
-/** Names may contain `/`. The `#` keeps the keys of `order` apart from those of `order/7`. */
+/**
+ * Validates `name`, and returns the key prefix of a pattern. Names may contain `/`, so the `#`
+ * separates the keys of `order` from those of `order/7`.
+ */
 export function prefixOf(kind: string, name: string): string {
   if (encodeText('name', name).length > 0 && !name.includes('#')) return `${kind}/${name}/#`;
   throw invalidArgument('name', 'must not be empty or contain "#"');
 }
 
-/** The keys under `prefix` as JSON. At QUORUM, since weaker defaults would lose jobs and events. */
+/**
+ * Returns a JSON view of the keys under `prefix`. It always uses QUORUM, because a weaker default
+ * could lose jobs and events.
+ */
 export function partOf<T>({ kv }: PatternContext, prefix: string): Kv<T> {
   return kv.namespace(prefix).withCodec(json<T>()).with({ consistency: 'QUORUM' });
 }
 
-/** Digits that sort as their numbers do. */
+/** Pads a number with zeros, so that keys sort in numeric order. */
 export function sortable(count: number): string {
   return String(count).padStart(16, '0');
 }
 
-/** Whether this is a failure of the cluster, and not of what was asked. */
+/**
+ * Returns whether the error is a cluster failure that may pass, rather than a problem with the
+ * request itself.
+ */
 export function isTransient(error: unknown): error is KvError {
   return (
     error instanceof KvError &&
@@ -68,7 +84,10 @@ export function isTransient(error: unknown): error is KvError {
   );
 }
 
-/** The error of a call whose earlier requests have taken effect. */
+/**
+ * Converts the error of a call that failed after some of its requests took effect. Its outcome
+ * becomes `unknown`.
+ */
 export function partlyDone(error: unknown, advice: string): unknown {
   if (!(error instanceof KvError)) return error;
   return new KvError(error.code, error.message, { outcome: 'unknown', advice, cause: error });

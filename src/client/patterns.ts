@@ -1,3 +1,6 @@
+// The public types of the higher-level Kv methods, which the SDK implements on top of basic reads
+// and writes: prefix operations, sessions, queues, streams and CRDTs.
+
 import type {
   Entry,
   Key,

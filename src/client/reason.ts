@@ -1,12 +1,15 @@
+// Contains errors thrown by application code, such as job handlers, callbacks and abort listeners.
+// It formats them as text, and keeps them from crashing the SDK or the process.
+
 import { inspect } from 'node:util';
 import { isError } from '../core/realms.js';
 
-/** Also ends a chain of causes that is a circle. */
+/** The maximum length of a chain of causes. It also stops a circular chain. */
 const MAX_CAUSES = 4;
 
 /**
- * What a user's function has thrown, with its causes, in at most `maxLength` characters. Without
- * `withName` the outermost error gives only its message. Never throws.
+ * Formats a thrown value and its causes in at most `maxLength` characters. If `withName` is false,
+ * the outermost error contributes only its message. Never throws.
  */
 export function reasonOf(thrown: unknown, maxLength: number, withName = true): string {
   const chain: string[] = [];
@@ -25,13 +28,13 @@ export function reasonOf(thrown: unknown, maxLength: number, withName = true): s
   const links = chain.map((text, at) => (at === 0 ? text : `; caused by ${text}`));
   const whole = links.join('');
   if (whole.length <= maxLength) return whole;
-  // A long message must not push out its cause.
+  // Truncate each error separately, so that a long message does not push out its cause.
   return links.map((text) => text.slice(0, maxLength / links.length)).join('');
 }
 
 /**
- * Calls a user's callback. If that throws or rejects, the process gets a warning that names it as
- * `what`, and the work that called it goes on.
+ * Calls an application's callback without waiting for it. If it throws or rejects, emits a process
+ * warning that refers to it as `label`.
  */
 export function callGuarded(call: () => unknown, what = 'A callback'): void {
   new Promise((resolve) => resolve(call())).catch((thrown: unknown) =>
@@ -40,6 +43,7 @@ export function callGuarded(call: () => unknown, what = 'A callback'): void {
 }
 
 type Listener = Parameters<EventTarget['addEventListener']>[1];
+/** Maps each listener to its wrapper, so that `removeEventListener` can find the wrapper. */
 const guards = new WeakMap<Listener, Listener>();
 
 const GUARDED_LISTENERS: Pick<EventTarget, 'addEventListener' | 'removeEventListener'> = {
@@ -59,12 +63,18 @@ const GUARDED_LISTENERS: Pick<EventTarget, 'addEventListener' | 'removeEventList
   },
 };
 
-/** Under jsdom, the global EventTarget may not be the one that signals extend. */
+/**
+ * Returns the signal's prototype. Under jsdom, the global EventTarget may not be the class that
+ * signals extend.
+ */
 function inheritedBy(signal: object): EventTarget {
   return Object.getPrototypeOf(signal) as EventTarget;
 }
 
-/** For a signal that users get. Node.js would end the process if one of their listeners failed. */
+/**
+ * Creates a controller for a signal that is passed to the application. A failing listener causes a
+ * warning, whereas Node.js would normally terminate the process.
+ */
 export function guardedController(): AbortController {
   const controller = new AbortController();
   Object.assign(controller.signal, GUARDED_LISTENERS);

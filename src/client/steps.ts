@@ -1,11 +1,16 @@
+// Supports graceful shutdown for SDK calls that consist of several requests, such as adding a job
+// to a queue. A closing connection rejects new requests, but a call that has already started must
+// be able to send its remaining ones.
+
 import type { Kv } from './kv.js';
 
-/** The method of a Kv behind {@link forSteps}. */
+/** The key of the internal Kv method that implements {@link allowWhileClosing}. */
 export const FOR_STEPS = Symbol.for('quorate.forSteps');
 
 /**
- * Returns a view of `kv` that keeps working while the connection closes, as do the views made from
- * it. Use it only within `Connection.call`, which refuses new calls and makes `close` wait.
+ * Returns a view of `kv` that keeps working while the connection closes, as do views derived from
+ * it. Use it only inside `Connection.call`, which rejects new calls during `close` and makes
+ * `close` wait for running ones.
  */
 export function forSteps<V>(kv: Kv<V>): Kv<V> {
   return (kv as Kv<V> & { [FOR_STEPS](): Kv<V> })[FOR_STEPS]();

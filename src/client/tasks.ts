@@ -1,26 +1,28 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Connection } from './connection.js';
 
-/** How often a waiting `ended` looks who awaits it. */
+/** How often `waitForAll` checks whether it is being awaited by one of the tasks. */
 const LOOK_MS = 50;
 let started = 0;
-/** The name of the present task, where async stack traces do not tell it. */
+/** Holds the name of the current task on Bun, whose async stack traces do not reveal it. */
 const taskName = 'bun' in process.versions ? new AsyncLocalStorage<string>() : undefined;
 
 /**
- * The background work of a worker, or of a saga's `resume`. A task runs code of the user, which may
- * await `stop`, and would then wait for itself.
+ * Tracks the background tasks of a queue worker or of a saga's `resume`, so that their `stop`
+ * method can wait for them. A task runs application code, which may itself await `stop`. To avoid a
+ * deadlock, `stop` must detect which task is awaiting it.
  *
- * AsyncLocalStorage could tell whose call it is, but on Node.js 20 it slows down every promise of
- * the process. So each task runs in a function with a name of its own, which `ended` looks for in
- * its async stack trace. That costs nothing before `stop`.
+ * AsyncLocalStorage could identify the task, but on Node.js 20 it slows down every promise in the
+ * process. Instead, each task runs in a uniquely named function, which `waitForAll` looks for in
+ * its async stack trace. This costs nothing until `stop` is called.
  *
- * Bun lacks V8, and its traces end too early, so there AsyncLocalStorage is used. It cannot tell
- * whether a task awaits its call: a `stop` that a task has called never waits for that task.
+ * Bun does not use V8 and its stack traces end too early, so it does use AsyncLocalStorage. That
+ * cannot detect whether the task awaits the call, so on Bun `stop` never waits for the task that
+ * called it.
  */
 export class Tasks {
   readonly #running = new Set<string>();
-  /** The tasks that await `ended`. They must not wait for each other either. */
+  /** The tasks that are awaiting `waitForAll`. They must not wait for each other either. */
   readonly #stopping = new Set<string>();
   readonly #over = new AbortController();
 
@@ -31,7 +33,7 @@ export class Tasks {
     return this.#over.signal;
   }
 
-  /** `work` must not reject. */
+  /** Starts a task. `work` must not reject. */
   start(work: () => Promise<unknown>): void {
     const name = `quorateTask${started++}`;
     const task = async (): Promise<void> => {
@@ -43,7 +45,10 @@ export class Tasks {
     void Object.defineProperty(task, 'name', { value: name })();
   }
 
-  /** Resolves when the tasks have ended, or `deadline` fires. See `#stopping` for the exception. */
+  /**
+   * Resolves when all tasks have ended or `deadline` fires. If a task awaits it, it resolves once
+   * all remaining tasks are awaiting it too.
+   */
   async ended(deadline?: AbortSignal): Promise<void> {
     while (!this.over.aborted) {
       if (deadline?.aborted) return;
@@ -57,7 +62,10 @@ export class Tasks {
   }
 }
 
-/** V8 follows promises as long as each has one handler, also through `Promise.all` and `race`. */
+/**
+ * Returns the names of the functions in the async stack trace. V8 follows a chain of promises as
+ * long as each has a single handler, including through `Promise.all` and `Promise.race`.
+ */
 function awaitingFunctions(): string[] {
   // oxlint-disable-next-line typescript/unbound-method -- it is only put back
   const { stackTraceLimit, prepareStackTrace } = Error;

@@ -1,49 +1,86 @@
-// The numbers that steer load in the SDK. core/load/README.md has the rules, and
-// core/load/tuning.ts the numbers that nodes share.
+// The SDK's load control constants: concurrency limits ("windows"), backoffs, and the timing of the
+// pings and probes (test requests) that detect slow nodes. core/load/README.md explains the rules,
+// and core/load/tuning.ts has the constants that the SDK shares with the nodes.
 
 import { LONG_SILENCE_MS, MIN_SILENCE_MS, ROUND_BACKOFF } from '../core/load/tuning.js';
 import { MAX_REMEMBERED } from '../core/paxos/dedup-table.js';
 
-/** Requests in flight: enough to fill frames, and a quarter of what a node takes. */
+/**
+ * The limit on a connection's requests in flight. It is large enough to fill network frames, and a
+ * quarter of what one node admits.
+ */
 export const REQUEST_WINDOW = { calls: 2_048, bytes: 16 * 1024 * 1024 };
-/** LINEARIZABLE writes of one key in flight: as many as the key remembers for one writer. */
+/**
+ * The limit on LINEARIZABLE writes in flight per key. It equals the number of requests that a key
+ * remembers per writer to deduplicate retries.
+ */
 export const KEY_WINDOW = { calls: MAX_REMEMBERED, bytes: Infinity };
-/** Keys whose last write a connection remembers, for its reads at weak levels. A power of two. */
+/**
+ * The number of keys whose last write a connection remembers, for read-your-writes at weak
+ * consistency levels. Must be a power of two.
+ */
 export const RECENT_WRITES = 1_024;
-/** Waiters of one lock that are in the cluster's queue. Each costs the holder a round. */
+/**
+ * The limit on a connection's waiters in the cluster's queue for one lock. Each costs the lock's
+ * holder a Paxos round.
+ */
 export const LOCK_WINDOW = { calls: 4, bytes: Infinity };
-/** A request that others overtake gives up its permit after this time: longer than a slow sync. */
+/**
+ * A request that later ones are overtaking frees its window slot after this time, which is longer
+ * than a slow disk sync.
+ */
 export const REQUEST_HOLD_MS = 250;
-/** Runs of one saga at once, by default. With fewer, shared commits would not be full. */
+/**
+ * The default number of concurrent runs of one saga. Fewer would not fill the commits they share.
+ */
 export const SAGA_RUNS = 64;
-/** A step of a saga that takes longer waits outside the cluster. It gives up its permit meanwhile. */
+/**
+ * A saga step that takes longer than this is assumed to wait for something outside the cluster, so
+ * its run frees its concurrency slot in the meantime.
+ */
 export const SAGA_HOLD_MS = 20;
 
-/** No function of an `atomic` call begins once they have blocked the event loop for this long. */
+/**
+ * Once the application's `atomic` or transaction callbacks have run for this long, no further one
+ * starts in the same batch, so that they do not block the event loop.
+ */
 export const FUNCTIONS_MS = 25;
-/** Deadlines, retries and silences are checked this often, by one timer for all requests. */
+/** The interval of the single timer that checks all requests for timeouts, retries and hedging. */
 export const SWEEP_MS = 10;
-/** Between the attempts of a request. */
+/** The backoff between the attempts of a request. */
 export const RETRY_BACKOFF = { baseMs: 25, maxMs: LONG_SILENCE_MS };
-/** After another client's transaction came first. A commit takes longer than a round. */
+/** The backoff after a transaction conflict. A commit takes longer than one Paxos round. */
 export const CONFLICT_BACKOFF = { baseMs: 8, maxMs: ROUND_BACKOFF.maxMs };
 
 /**
- * The shortest silence after which a node is probed. A coordinator needs time to go around a silent
- * replica. Rounds also wait for each other, and a second attempt at a commit may abort the first.
+ * The minimum time without a response before a node is probed, for plain requests, LINEARIZABLE
+ * requests and commits. A coordinator needs time to work around an unresponsive replica. Paxos
+ * rounds also wait for each other, and a second attempt at a commit may abort the first.
  */
 export const SILENCE_MS = { plain: 30, linear: 100, commit: 200 };
-/** A node that holds calls open is pinged this often. Watches leave it within three times that. */
+/**
+ * The ping interval for a node that is serving long polls, such as watches. If the node stops
+ * responding, watches move to another within three intervals.
+ */
 export const HEARTBEAT_MS = 100;
-/** Every node is pinged this often, for its clock, its distance and the member list. */
+/** Every node is pinged this often, to learn its clock, its round-trip time and the member list. */
 export const PING_INTERVAL_MS = 2_000;
-/** Between the probes of a node that lags. The longest pause is also the timeout of a probe. */
+/** The backoff between probes of a lagging node. `maxMs` is also the timeout of a probe. */
 export const PROBE_BACKOFF = { baseMs: HEARTBEAT_MS, maxMs: PING_INTERVAL_MS };
-/** Between the dials for another node behind a balancer. Several fit into the usual timeout. */
+/**
+ * The backoff between attempts to reach a different node behind a load balancer. Several attempts
+ * fit into the default request timeout.
+ */
 export const DIAL_BACKOFF = { baseMs: HEARTBEAT_MS, maxMs: LONG_SILENCE_MS };
-/** A probe goes to this many other nodes: of five replicas, a second one may be silent. */
+/**
+ * A probe compares a suspect node with this many others. One is not enough, because with five
+ * replicas a second node may be unresponsive too.
+ */
 export const OTHERS_PROBED = 2;
-/** The distance of a node is the shortest of this many round trips. The others may include waits. */
+/** A node's network latency is the minimum of this many round trips, since some include queuing. */
 export const ROUND_TRIPS = 3;
-/** A node is far if its distance exceeds that of the nearest by this factor, and by more than jitter. */
+/**
+ * A node counts as distant if its latency exceeds `factor` times that of the nearest node, plus
+ * `marginMs` to allow for jitter.
+ */
 export const FAR = { factor: 3, marginMs: MIN_SILENCE_MS / 2 };

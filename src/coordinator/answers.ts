@@ -1,3 +1,7 @@
+// Helpers that the coordinator's reads, writes and Paxos rounds share: classifying the responses of
+// replicas, and building the error response and the receipt (a per-replica report) for the client.
+// A "slot" is the index of a replica in its key's replica list.
+
 import { isLocal } from '../core/quorums/consistency.js';
 import type { ErrorCode, KvError, Outcome } from '../core/errors.js';
 import type { Receipt, ReplicaOutcome } from '../core/quorums/receipt.js';
@@ -12,7 +16,7 @@ import {
   type ReplicaFailure,
 } from '../io/messages/peer.js';
 
-/** What the coordinator knows of one replica: its answer, or why there is none. */
+/** The state of the call to one replica: its response, or the reason why there is none yet. */
 export type SlotAnswer = ApplyAnswer | ReadAnswer | 'pending' | 'not-asked';
 
 /** Whether the replica has the record that it was sent, or a newer one, on disk. */
@@ -20,13 +24,19 @@ export function isStored(answer: SlotAnswer | undefined): boolean {
   return typeof answer === 'object' && (answer.kind === 'applied' || answer.kind === 'kept');
 }
 
-/** Whether the replica has stored the record, or may yet. A discarded answer no longer tells. */
+/**
+ * Whether the replica has stored the record, or still might. A failed call may have stored it. A
+ * response that was discarded because the replica lost data does not count.
+ */
 export function mayHaveStored(answer: SlotAnswer): boolean {
   if (typeof answer === 'string') return answer === 'pending';
   return answer.kind === 'applied' || (answer.kind === 'failed' && answer !== EARLIER_INCARNATION);
 }
 
-/** Whether the replica refused because it has promised a higher version. */
+/**
+ * Whether the replica refused because it has promised a higher Paxos ballot or tombstone GC
+ * horizon.
+ */
 export function isPromised(answer: SlotAnswer | undefined): boolean {
   return typeof answer === 'object' && answer.kind === 'refused' && answer.promised !== undefined;
 }
@@ -35,7 +45,10 @@ export function isDiskFull(answer: SlotAnswer): boolean {
   return typeof answer === 'object' && answer.kind === 'refused' && answer.code === 'DISK_FULL';
 }
 
-/** The answer to a read whose `minVersion` no replica has. `newest` is the newest record found. */
+/**
+ * Builds the STALE response to a read that found no record at or above its `minVersion`. `newest`
+ * is the newest record that it found.
+ */
 export function staleAnswer(
   newest: Uint8Array | undefined,
   minVersion: Uint8Array,
@@ -49,20 +62,23 @@ export function staleAnswer(
   return failure('STALE', 'none', message, receipt);
 }
 
-/** Stands in for an answer whose record was damaged on its way. */
+/** Replaces a response whose record was corrupted in transit. */
 export const CORRUPT: ReplicaFailure = Object.freeze({
   kind: 'refused',
   code: 'RECORD_CORRUPT',
   message: 'sent a record that fails its checksum',
 });
 
-/** Stands in for the answer of a replica that has lost data since (incarnations.ts). */
+/** Replaces the response of a replica that has lost data since it responded (incarnations.ts). */
 export const EARLIER_INCARNATION: ReplicaFailure = Object.freeze({
   kind: 'failed',
   code: 'UNAVAILABLE',
   message: 'it has lost data since it answered, so its answer does not count',
 });
 
+/**
+ * Builds an error response. `outcome` tells the client whether the request may have taken effect.
+ */
 export function failure(
   code: ErrorCode,
   outcome: Outcome,
@@ -72,12 +88,12 @@ export function failure(
   return { code, outcome, message, record: undefined, shadow: undefined, receipt };
 }
 
-/** The answer to a request that fails validation. Nothing was sent. */
+/** Builds the response to a request that was rejected before anything was sent to replicas. */
 export function refusal(error: KvError): NodeAnswer {
   return failure(error.code, 'none', error.message);
 }
 
-/** The entry of one replica in a receipt. */
+/** Builds the entry for one replica in a receipt. */
 export function replicaOutcome(
   node: string,
   answer: SlotAnswer,
@@ -96,7 +112,11 @@ export function replicaOutcome(
   };
 }
 
-/** `QUORUM needs 2 of 3 replicas, 1 answered: n1 ok, n2 unreachable, n3 timed out`. */
+/**
+ * Formats the error message for an unmet consistency level, such as `QUORUM needs 2 of 3 replicas,
+ * 1 answered: n1 ok, n2 unreachable, n3 timed out`. It lists only the replicas in `counted`, which
+ * are those that count toward the level.
+ */
 export function describeMiss(
   { level, zone }: Pick<CallOptions, 'level' | 'zone'>,
   { needed, answered, replicas }: Receipt,
@@ -121,8 +141,8 @@ function wordsOf(result: ReplicaOutcome['result'], reason: string | undefined): 
 }
 
 /**
- * The error code for a missed level. If all replicas that were asked refused for the same reason,
- * such as a full disk, that reason is the code. Otherwise it is NO_QUORUM.
+ * Chooses the error code for an unmet consistency level. If all replicas that were called refused
+ * for the same reason, such as a full disk, that reason is the code. Otherwise it is NO_QUORUM.
  */
 export function missCode(answers: readonly SlotAnswer[]): ErrorCode {
   let shared: ErrorCode | undefined;

@@ -1,3 +1,6 @@
+// The dependencies and shared state of a coordinator, the part of a node that executes client
+// requests across replicas. `NodeCoordinator` builds one context and passes it to every operation.
+
 import type { RecordSizes } from '../core/record-sizes.js';
 import type { Placement } from '../core/cluster/placement.js';
 import type { Limits } from '../core/limits.js';
@@ -20,65 +23,84 @@ import type { NodeAnswer } from '../io/messages/link.js';
 import type { RouteTable } from './routes.js';
 import type { Target } from './validation.js';
 
+/** What the node supplies when it creates its coordinator. */
 export interface CoordinatorOptions extends PeerStateOptions {
   /** Scan tokens are valid only in this cluster. */
   readonly clusterId: string;
-  /** The placement in force. It is a new object whenever the member list changes. */
+  /**
+   * Returns the current assignment of partitions to members. The result is a new object whenever
+   * the member list changes.
+   */
   readonly placement: () => Placement;
   readonly timers: Timers;
   readonly random: Random;
   readonly limits: Limits;
+  /** The clock skew that the cluster tolerates. */
   readonly maxDriftMs: number;
-  /** Returns a stamp above all that the node's clock has issued or seen. Rejects with a KvError. */
+  /**
+   * Returns a new version from the node's hybrid logical clock, above all versions that the clock
+   * has issued or observed. Rejects with a KvError.
+   */
   readonly stamp: () => Promise<Version>;
-  /** Moves the node's clock up to an answered version, so that later stamps are above it. */
+  /** Advances the node's hybrid logical clock to a version, so that later stamps are above it. */
   readonly observe: (version: Version) => void;
-  /** Whether the node's clock is so wrong that the node may not coordinate writes. */
+  /** Whether the node's clock is so far from its peers that the node must not coordinate writes. */
   readonly quarantined: () => boolean;
-  /** Whether a node is known to take no new data. Default: none is. */
+  /** Whether a node is known to be out of disk space. By default, no node is. */
   readonly isDiskFull?: (nodeId: string) => boolean;
   /** Asks `holder`, which has a write on disk, to keep a hint for `nodeId`, which missed it. */
   readonly keepHint?: (nodeId: string, key: Uint8Array, holder: string) => void;
-  /** Default: no replica ever loses data. */
+  /** Tracks which replicas have lost data. By default, no replica ever does. */
   readonly incarnations?: IncarnationChanges;
-  /** What is finalized. Until transactions are, an earlier release could write over an intent. */
+  /**
+   * The features that the cluster has finalized (enabled after an upgrade). Transactions require
+   * this, because a node of an earlier release could overwrite an intent.
+   */
   readonly features?: Pick<NodeFeatures, 'own' | 'isNew'>;
-  /** The features of a member's release. Default: they are not known. */
+  /** Returns the features that a member's release supports. By default, they are unknown. */
   readonly knownBy?: NodeFeatures['knownBy'];
-  /** The ages of the locks on the node's own replica. */
+  /** Reports how long each lock record on the local replica has been unchanged. */
   readonly lockAges?: Pick<LockAges, 'peek'>;
   /** The tombstone GC horizon that this node has committed for a partition. Default: none. */
   readonly horizonOf?: (partition: number) => Uint8Array;
-  /** The change buffer of the node's own replica. Without it, watches are refused. */
+  /** The local replica's list of recently changed keys. Without it, watches are refused. */
   readonly changes?: ChangeBuffer;
-  /** Whether a write to the node's own disk has taken longer than usual, and than `leastMs`. */
+  /** Whether a write to the local disk has taken longer than usual, and longer than `minMs`. */
   readonly isDiskStalled?: (leastMs: number) => boolean;
   readonly inFlight?: InFlightBounds;
-  /** Default: all records count as small. */
+  /**
+   * Estimates the size of a key's record before it is read. By default, all records count as small.
+   */
   readonly sizes?: RecordSizes;
 }
 
-/** What all operations of a coordinator share. */
+/** The options and state that all operations of a coordinator share. */
 export interface Context extends Omit<CoordinatorOptions, 'inFlight'> {
   readonly incarnations: IncarnationChanges;
   readonly inFlight: InFlight;
   readonly hedging: HedgePolicy;
   readonly counters: CoordinatorCounters;
-  /** The routes of the placement in force. */
+  /** Returns the replicas of each partition under the current placement. */
   readonly routes: () => RouteTable;
   readonly rounds: Rounds;
   readonly intents: Intents;
 }
 
-/** What the parts of one request share. */
+/** The deadline and trace context that all steps of one request share. */
 export interface Scope {
   readonly deadlineMs: number;
   readonly traceparent: Uint8Array;
-  /** When its rounds end although the deadline has not come. It may be set while they run. */
+  /**
+   * The time at which the request's Paxos rounds are canceled, even before the deadline. It may be
+   * set while they run.
+   */
   readonly abandonAtMs?: number;
 }
 
-/** A request that is blocked by an intent. */
+/**
+ * A request that is blocked by an intent, which is a transaction's provisional write that locks a
+ * key.
+ */
 export interface IntentWaiter {
   /** When the request was first blocked, on the monotonic clock. */
   readonly blockedAtMs: number;
@@ -88,25 +110,31 @@ export interface IntentWaiter {
   readonly commitMs?: number;
 }
 
-/** What requests do when they meet the intent of a transaction. */
+/** Handles requests that find a transaction's intent on their key. */
 export interface Intents {
-  /** Takes over a read whose answer has a record with an intent. */
+  /** Completes a read that found a record with an intent, and responds to its caller. */
   answerRead(operation: Operation, answer: NodeAnswer): void;
-  /** Waits for the decision, and aborts the transaction if none comes. Rejects with a KvError. */
+  /**
+   * Waits until the intent's transaction commits or aborts, and aborts it if that takes too long.
+   * Rejects with a KvError.
+   */
   waitFor(intent: Intent, waiter: IntentWaiter, scope: Scope): Promise<Decision>;
 }
 
-/** Takes over plain requests that a promised ballot has blocked, and runs them as Paxos rounds. */
+/**
+ * Takes over plain (non-Paxos) requests that a promised ballot has blocked, and runs them as Paxos
+ * rounds.
+ */
 export interface Rounds {
   read(target: Target): void;
   /**
    * `outcome` says whether the plain attempt may have taken effect. `above` is a version from a
-   * wrong clock that a replica holds: the ballot must exceed it.
+   * faulty clock that a replica holds, which the ballot must exceed.
    */
   write(target: Target, outcome: Outcome, above?: Uint8Array): void;
 }
 
-/** Answers the operation. If the record has an intent, its transaction decides what is read. */
+/** Responds to the operation. If the record has an intent, the intent handler responds instead. */
 export function answerWith(context: Context, operation: Operation, answer: NodeAnswer): void {
   if (answer.record === undefined || !hasIntent(answer.record)) operation.onAnswer(answer);
   else context.intents.answerRead(operation, answer);

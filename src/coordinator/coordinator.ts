@@ -38,17 +38,19 @@ import { stripIntentsFromPage, Transactions } from './transactions/transactions.
 const QUORUM = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
 
 /**
- * Admits and validates each request, and starts the operation that carries it out. It holds no
+ * The entry point for all client requests that this node coordinates. It applies admission control,
+ * validates each request, and starts the operation that executes it on the replicas. It holds no
  * resource except a timer while requests are in flight.
  */
 export class NodeCoordinator implements Coordinator {
   readonly counters: Readonly<CoordinatorCounters>;
   private readonly context: Context;
   readonly #router: Router;
+  /** Serves watches and lock queues. */
   readonly feeder: Feeder;
   readonly transactions: Transactions;
   readonly #rounds: LinearRounds;
-  /** Set once the node is stopping. */
+  /** The error with which new requests are rejected. It is set once the node is stopping. */
   #stopped: KvError | undefined;
 
   constructor(options: CoordinatorOptions) {
@@ -66,7 +68,7 @@ export class NodeCoordinator implements Coordinator {
       hedging: new HedgePolicy(),
       counters: countersOf(inFlight),
       routes: () => this.#router.routes(),
-      // A stamp from a wrong clock would keep all later versions of the node too high.
+      // A stamp from a faulty clock would keep all later versions of the node too high.
       stamp: () => (options.quarantined() ? Promise.reject(this.#quarantine()) : options.stamp()),
     } as Context;
     this.#rounds = new LinearRounds(context);
@@ -130,39 +132,52 @@ export class NodeCoordinator implements Coordinator {
     return this.context.stamp();
   }
 
-  /** A QUORUM read for the node itself. It is not counted as a request, and never shed. */
+  /**
+   * Reads a key at QUORUM for the node's internal use. The read is not counted as a request, and
+   * bypasses admission control.
+   */
   readOwn(key: Uint8Array, deadlineMs: number): Promise<NodeAnswer> {
     return readKey(this.context, QUORUM, deadlineMs, key, NO_BYTES);
   }
 
-  /** Reports the round trip of a ping, or undefined if no answer came. */
+  /**
+   * Records the round-trip time of a gossip ping. `roundTripMs` is undefined if the ping got no
+   * response.
+   */
   pinged(nodeId: string, roundTripMs: number | undefined): void {
     this.#router.peer(nodeId)?.pinged(roundTripMs);
   }
 
-  /** A node that gossip believes dead is sent nothing until it answers. A suspect is asked last. */
+  /**
+   * Records a node's status according to gossip. A dead node is sent no calls until it responds
+   * again, and a suspected node is called last.
+   */
   believed(nodeId: string, status: MemberStatus): void {
     const state = this.#router.peer(nodeId);
     if (state !== undefined && !state.local) state.believed = status;
   }
 
-  /** Whether calls to the peer fail at once, because it has long been silent. */
+  /**
+   * Whether the peer's circuit breaker has tripped: calls fail immediately, because the peer has
+   * been unresponsive for a long time.
+   */
   tripped(nodeId: string): boolean {
     return this.#router.peer(nodeId)?.isTripped === true;
   }
 
-  /** Whether calls can reach the peer: its channel is open, and the nodes have been introduced. */
+  /** Whether calls can reach the peer: its channel is open, and the handshake is complete. */
   reaches(nodeId: string): boolean {
     return this.#router.peer(nodeId)?.peer.connected === true;
   }
 
   /**
-   * Runs a round that changes nothing. Afterwards the replicas of the key are equal, and none holds
-   * a promise above its record. A transaction on the key is finished.
+   * Completes an abandoned Paxos round or transaction on a key, by running a round that changes
+   * nothing. Afterwards the replicas of the key are equal, and none holds a promise above its
+   * record.
    *
-   * `above` (16 bytes) is what this node's own replica has promised. The ballot must exceed it:
-   * otherwise a majority of the others could complete the round, and the promise would remain
-   * here.
+   * `above` is the version (16 bytes) that the local replica has promised. The ballot must exceed
+   * it. Otherwise a majority of the other replicas could complete the round, and the local promise
+   * would remain.
    */
   async settle(key: Uint8Array, above: Uint8Array, deadlineMs: number): Promise<NodeAnswer> {
     if (this.#stopped !== undefined) return refusal(this.#stopped);
@@ -170,7 +185,9 @@ export class NodeCoordinator implements Coordinator {
     return this.transactions.settle(key, readVersion(above, 0), scope);
   }
 
-  /** Refuses new requests. Resolves when all others are answered, or after `graceMs`. */
+  /**
+   * Rejects new requests from now on. Resolves when no request is in flight, or after `graceMs`.
+   */
   drain(graceMs: number): Promise<void> {
     const { nodeId, timers, inFlight } = this.context;
     this.#stopped = new KvError('UNAVAILABLE', `${nodeId} is stopping`);
@@ -184,7 +201,10 @@ export class NodeCoordinator implements Coordinator {
     });
   }
 
-  /** Why no request of this size and deadline may start now; undefined if it may. */
+  /**
+   * Applies admission control. Returns the error with which to reject the request, or undefined if
+   * it may start.
+   */
   #admit(bytes: number, deadlineMs: number, nowMs: number): KvError | undefined {
     if (this.#stopped !== undefined) return this.#stopped;
     const { nodeId, inFlight, counters } = this.context;
@@ -197,7 +217,7 @@ export class NodeCoordinator implements Coordinator {
     return new KvError('TIMED_OUT', 'the deadline had passed when the request arrived');
   }
 
-  /** Starts the operation, or returns why it is refused. */
+  /** Starts the operation, or returns the error with which to reject it. */
   #start(operation: Operation, nowMs: number): KvError | undefined {
     const { context } = this;
     switch (operation.kind) {
@@ -243,6 +263,7 @@ export class NodeCoordinator implements Coordinator {
     return undefined;
   }
 
+  /** Starts a query for whether an earlier LINEARIZABLE write took effect. */
   #outcome(operation: Operation): KvError | undefined {
     const target = targetOf(operation, hash32(operation.key), this.context.routes());
     if (target instanceof KvError) return target;

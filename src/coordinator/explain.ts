@@ -5,11 +5,18 @@ import type { Route } from './routes.js';
 
 const LATE: ReadAnswer = { kind: 'failed', code: 'TIMED_OUT', message: 'no answer in time' };
 
-/** Asks each replica of a key what it holds, for debugging. Repairs nothing. */
+/**
+ * Reads a key from every replica and reports each copy separately, for debugging. Unlike a normal
+ * read, it repairs nothing.
+ */
 export class Explanation extends InFlightRequest implements ReadCall {
   readonly traceparent = NO_BYTES;
   readonly placementVersion: number;
+  /** Resolves once every replica has responded, or at the deadline. It never rejects. */
   readonly copies: Promise<readonly ReplicaCopy[]>;
+  /**
+   * The response of each replica, by its index (slot) in `route.peers`. Undefined while pending.
+   */
   readonly #answers: (ReadAnswer | undefined)[];
   #resolve: (copies: readonly ReplicaCopy[]) => void = () => {};
 
@@ -26,6 +33,7 @@ export class Explanation extends InFlightRequest implements ReadCall {
     this.copies = new Promise((resolve) => {
       this.#resolve = resolve;
     });
+    // A replica that cannot be called gets the reason as its response.
     this.#answers = route.peers.map((peer) => peer.obstacle(startedMs));
   }
 

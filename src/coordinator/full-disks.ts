@@ -4,8 +4,10 @@ import type { Context } from './context.js';
 import type { Target } from './validation.js';
 
 /**
- * DISK_FULL if too few replicas have room for new data. A write that was sent all the same would be
- * stored by the others, and so have an unknown outcome.
+ * Returns a DISK_FULL error if too few replicas have free disk space to meet the write's
+ * consistency level. The coordinator checks this before it sends a write. If it sent the write
+ * anyway, the remaining replicas would store it, and the failed write would have an unknown
+ * outcome.
  */
 export function checkRoom(
   { isDiskFull }: Context,

@@ -3,15 +3,22 @@ import { RetryBudget } from '../core/load/retry-budget.js';
 import { STUCK_CALL_MS, TICK_MS } from '../core/load/tuning.js';
 import type { PeerState } from './peer-state.js';
 
-/** Decides, for all kinds of requests, when to stop counting on a replica and ask another too. */
+/**
+ * Decides when to hedge, that is, when to stop relying on a slow replica and send the same call to
+ * another one. Reads, Paxos rounds and scans all share one policy.
+ */
 export class HedgePolicy {
+  /**
+   * Limits hedged calls. Each request deposits into the budget, and each hedge withdraws from it.
+   */
   readonly budget = new RetryBudget();
   #runningMs = 0;
   #lastMs = 0;
 
   /**
-   * A clock for waits, which leaves out the time in which this process stood still. After a blocked
-   * event loop, timers run before sockets are read. Every replica would seem silent then.
+   * Returns the time on a clock that excludes pauses of this process: it advances by at most two
+   * ticks between calls. Waits are measured with it, because after a blocked event loop, timers run
+   * before sockets are read, and every replica would seem unresponsive.
    */
   runningMs(nowMs: number): number {
     this.#runningMs += Math.min(nowMs - this.#lastMs, 2 * TICK_MS);
@@ -19,9 +26,13 @@ export class HedgePolicy {
     return this.#runningMs;
   }
 
-  /** Whether to hedge a call of the class `times`, sent at `sinceMs` by {@link runningMs}. */
+  /**
+   * Whether to hedge a call that was sent at `sinceMs`, measured by {@link activeTimeMs}. `times`
+   * holds the peer's response times for that kind of call. A true result is charged to the budget.
+   */
   isOverdue({ peer }: PeerState, times: AnswerTimes, sinceMs: number, nowMs: number): boolean {
     const waitedMs = this.runningMs(nowMs) - sinceMs;
+    // A large transfer over a slow link delays responses without the peer being at fault.
     if (waitedMs < times.silenceMs() || peer.isTransferring === true) return false;
     return (times.isSilent(nowMs) || waitedMs >= STUCK_CALL_MS) && this.budget.withdraw(nowMs);
   }

@@ -1,3 +1,6 @@
+// Tracks the requests that a coordinator is executing. This provides admission control (limits on
+// their number and size), and one shared timer that enforces their deadlines and triggers hedging.
+
 import { FREE_BYTES } from '../core/byte-budget.js';
 import { TICK_MS } from '../core/load/tuning.js';
 import type { Clock } from '../io/ports/clock.js';
@@ -13,24 +16,31 @@ export const DEFAULT_IN_FLIGHT: InFlightBounds = {
   maxBytes: 64 * 1024 * 1024,
 };
 
+/**
+ * The error message for a request that ends because {@link InFlight.chargeBytes} returned false.
+ */
 export const NO_ROOM = 'too many large values wait for the answers of other replicas';
 
-/** A request without an answer yet. Requests form a linked list, so adding allocates nothing. */
+/**
+ * A request that has no response yet. Requests form a linked list, so adding one allocates nothing.
+ */
 export abstract class InFlightRequest {
-  /** True from sending until the answer. {@link InFlight} sets it. */
+  /** True until the request gets its response. {@link InFlight} sets it. */
   isInFlight = false;
   before: InFlightRequest | undefined;
   after: InFlightRequest | undefined;
-  /** The bytes that replicas have sent to the request. {@link InFlight} sets it. */
+  /** The bytes that the request has received from replicas. {@link InFlight} sets it. */
   keptBytes = 0;
   abstract readonly deadlineMs: number;
   /** What the request adds to the bytes in flight. */
   abstract readonly bytes: number;
-  /** The deadline has passed: answers, and removes itself. */
+  /** Called when the deadline has passed. The request must respond and remove itself. */
   abstract expire(): void;
-  /** The caller no longer waits: answers, and removes itself. */
+  /** Called when the caller cancels. The request must respond and remove itself. */
   abstract cancel(): void;
-  /** What the caller handed in, if it can cancel by that. */
+  /**
+   * The caller's own request object, by which {@link InFlight.find} looks up a request to cancel.
+   */
   declare readonly operation?: object;
   /** Whether {@link onTick} has anything to do. */
   get needsTicks(): boolean {
@@ -40,7 +50,9 @@ export abstract class InFlightRequest {
   onTick(_nowMs: number): void {}
 }
 
-/** The requests in flight: their number, their size, and one timer for all deadlines. */
+/**
+ * The list of requests in flight, with their number, their size, and one timer for all deadlines.
+ */
 export class InFlight {
   #first: InFlightRequest | undefined;
   #last: InFlightRequest | undefined;
@@ -83,8 +95,9 @@ export class InFlight {
   }
 
   /**
-   * Counts what a replica has sent to a request, which keeps it until the others have answered. Its
-   * size was not known at the start. False if it has no room: the request must then end.
+   * Accounts for data that a replica has sent to a request, which holds it until the other replicas
+   * respond. This size is not known at admission. Returns false if the memory limit is exceeded, in
+   * which case the request must end. Small responses are always allowed.
    */
   keep(operation: InFlightRequest, bytes: number): boolean {
     if (!operation.isInFlight) return true;
@@ -93,7 +106,7 @@ export class InFlight {
     return bytes <= FREE_BYTES || this.#keptBytes <= this.bounds.maxBytes;
   }
 
-  /** Removes a request that is answered. Called once for each that was added. */
+  /** Removes a request that has ended. Call it exactly once for each request that was added. */
   remove(operation: InFlightRequest): void {
     operation.isInFlight = false;
     const { before, after } = operation;
@@ -112,7 +125,10 @@ export class InFlight {
     }
   }
 
-  /** Searches from the oldest, because a broken channel cancels its requests in that order. */
+  /**
+   * Finds the request for a caller's operation. The search starts at the oldest, because a broken
+   * channel cancels its requests in that order.
+   */
   find(operation: object): InFlightRequest | undefined {
     for (let one = this.#first; one !== undefined; one = one.after) {
       if (one.operation === operation) return one;
@@ -136,9 +152,11 @@ export class InFlight {
     });
   }
 
+  /** Expires the requests whose deadline has passed, and calls `onTick` on the others. */
   #sweep(): void {
     const nowMs = this.clock.monotonicMs();
-    // There may be a thousand writes, with nothing to do for any of them before the deadline.
+    // Skip the walk if possible: there may be a thousand writes, which need nothing before their
+    // deadline.
     if (this.#ticking === 0 && nowMs < this.#earliestMs) return;
     this.#earliestMs = Infinity;
     for (let one = this.#first; one !== undefined;) {
@@ -148,8 +166,8 @@ export class InFlight {
         if (one.deadlineMs < this.#earliestMs) this.#earliestMs = one.deadlineMs;
         one.onTick(nowMs);
       }
-      // Answering one request may cancel others. If the next one is gone, the rest waits for the
-      // next sweep.
+      // Responding to one request may cancel others. If the next one was removed, the rest of the
+      // list waits for the next sweep.
       if (after?.isInFlight === false) this.#earliestMs = nowMs;
       one = after?.isInFlight === true ? after : undefined;
     }

@@ -3,26 +3,29 @@ import { EARLIER_INCARNATION, type SlotAnswer } from './answers.js';
 import type { PeerState } from './peer-state.js';
 
 /**
- * Which replicas have lost data while this node was running.
+ * Tracks which replicas have lost data while this node was running. A replica announces such a loss
+ * by changing its incarnation id.
  *
- * A replica that lost data may no longer hold what it answered before, so that answer must not
- * count towards a quorum (core/cluster/replica-groups.ts). Each request notes {@link version} when
- * it begins, and discards the answers of replicas that have changed since.
+ * A replica that lost data may no longer hold what it acknowledged before, so its earlier responses
+ * must not count toward a quorum (core/cluster/replica-groups.ts). Each request notes
+ * {@link version} when it begins, and discards the responses of replicas that have changed since.
  */
 export interface IncarnationChanges {
-  /** Grows whenever a replica is found to have a new incarnation. */
+  /** A counter that increases whenever a replica is found to have a new incarnation. */
   readonly version: number;
-  /** The {@link version} at which this replica's last change was found. */
+  /** Returns the {@link version} at which this replica's last change was detected. */
   changedAt(nodeId: string): number;
 }
 
+/** Whether the peer has lost data since `changes.version` had the value `since`. */
 export function hasLostData(changes: IncarnationChanges, since: number, peer: PeerState): boolean {
   return changes.changedAt(peer.nodeId) > since;
 }
 
 /**
- * Removes from `answers` and `tally` what replicas answered that have lost data after version
- * `since`. Call it before every verdict. `isCounted` selects the slots that the tally may count.
+ * Discards, from `responses` and `tally`, the responses of replicas that have lost data since
+ * `changes.version` had the value `since`. Call it before every check for a quorum. A slot is an
+ * index into `peers`, and `isCounted` selects the responses that the tally may have counted.
  */
 export function discardEarlierIncarnations(
   changes: IncarnationChanges,

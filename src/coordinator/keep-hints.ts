@@ -4,13 +4,16 @@ import type { Context } from './context.js';
 import type { PeerState } from './peer-state.js';
 
 /**
- * Keeps a hint for each replica that may have missed a record. Call it when all have reported.
+ * Starts hinted handoff after a write or Paxos round: stores a hint for each replica that may have
+ * missed the record. Call it once no call is pending. `responses[i]` belongs to `peers[i]`.
  *
- * The hint holder is a replica that has the record or a newer one: this node if possible. If no
- * replica confirmed the record, one may still have it on disk, and anti-entropy will find it.
+ * The hint is held by a replica that has the record or a newer one, preferably this node. If no
+ * replica confirmed the record, no hint is stored. One may still have it on disk, and anti-entropy
+ * will then find it.
  *
  * A replica that refused because of a promise needs no hint. If it promised a ballot, that round
- * brings it the key. If it promised a tombstone GC horizon, the comparison before the horizon does.
+ * delivers the key. If it promised a tombstone GC horizon, the comparison of replicas that precedes
+ * the horizon delivers it.
  */
 export function keepHints(
   context: Context,

@@ -17,21 +17,26 @@ const PAUSE: Backoff = { baseMs: 4, maxMs: 50 };
 /** A new member list usually reaches all nodes within this time, so retries end after it. */
 const SPREAD_MS = 500;
 const { maxOperations, maxBytes } = DEFAULT_IN_FLIGHT;
+/** The response to a request whose consistency level cannot be served until the change ends. */
 const HELD_BACK = failure('NO_QUORUM', 'none', 'this level waits for the end of the member change');
 
 export interface RetryOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly nodeId: string;
+  /** Returns the current member list and the replica placement that follows from it. */
   readonly layout: () => Layout;
 }
 
 /**
- * Hides member changes from clients. During a change, replicas refuse requests until they have
- * the coordinator's member list and their data. So a request that misses its level is retried
- * under the newest list, with the same record or request id.
+ * Wraps a coordinator to hide membership changes from clients. During a change, a replica refuses
+ * requests until it has the coordinator's member list and has copied its data. A request that fails
+ * with NO_QUORUM is therefore retried under the newest list, with the same record or request id.
+ * Outside a change, requests pass straight through.
  */
 export function retryDuringMemberChange(inner: Coordinator, options: RetryOptions): Coordinator {
   const { nodeId, layout, clock, timers } = options;
   const noMember = failure('UNAVAILABLE', 'none', `${nodeId} is no member of the cluster`);
+  // The cancel function of each operation that may be retried, and the total size of those
+  // operations. Retries stop when either exceeds the in-flight limits.
   const cancels = new Map<Operation, () => void>();
   let bytes = 0;
   const isStable = (): boolean => !layout().isChanging && layout().has(nodeId);
@@ -43,7 +48,10 @@ export function retryDuringMemberChange(inner: Coordinator, options: RetryOption
       : undefined;
   };
 
-  /** Returns a function that gives the pause after a try; undefined if that was the last one. */
+  /**
+   * Returns a function that maps an attempt's error code to the pause before the next attempt, or
+   * to undefined if there must be no retry.
+   */
   const pausesUntil = (deadlineMs: number) => {
     let tries = 0;
     let seen = layout();
@@ -52,6 +60,8 @@ export function retryDuringMemberChange(inner: Coordinator, options: RetryOption
       if (code !== 'NO_QUORUM' || cancels.size > maxOperations || bytes > maxBytes)
         return undefined;
       const nowMs = clock.monotonicMs();
+      // Restart the retry period if the member list has changed, or while it is still in transition
+      // from the previous one (`before`).
       if (seen !== layout() || seen.list.before !== undefined) sinceMs = nowMs;
       seen = layout();
       const pauseMs = backoffMs(PAUSE, tries++, 1);
@@ -62,6 +72,7 @@ export function retryDuringMemberChange(inner: Coordinator, options: RetryOption
   const executeWithRetries = (operation: Operation): void => {
     const { kind, key, record, options: asked, deadlineMs } = operation;
     const pauseAfter = pausesUntil(deadlineMs);
+    // Becomes 'unknown' once any attempt may have taken effect.
     let outcome: Outcome = 'none';
     bytes += key.length + record.length;
     const onAnswer = (answer: NodeAnswer): void => {
@@ -80,6 +91,7 @@ export function retryDuringMemberChange(inner: Coordinator, options: RetryOption
       });
     };
     const attempt = (): void => {
+      // A write is fresh only if no earlier attempt can have taken effect.
       const fresh = operation.fresh && outcome === 'none';
       const one: Operation = { kind, key, record, options: asked, deadlineMs, fresh, onAnswer };
       cancels.set(operation, () => inner.cancel(one));

@@ -3,16 +3,20 @@ import type { Context } from './context.js';
 import type { PeerState } from './peer-state.js';
 
 /**
- * Gathers one page of a scan or snapshot. If all nodes that it still waits for are overdue, the page
- * is also gathered without them. The first result counts, and an error only if no attempt is left.
+ * Hedges the read of one page of a scan or snapshot. The first attempt may use all nodes. If every
+ * node that is still pending is overdue, another attempt starts in parallel, without those nodes.
+ * The first attempt to succeed provides the result, and the read fails only if all attempts fail.
  */
 export class PageRace<T> {
   readonly result: Promise<T>;
-  /** One entry for each call that is not answered. */
+  /** The peer of each call in flight. A peer appears once per call. */
   readonly #waiting: PeerState[] = [];
-  /** For each attempt so far, the names of the nodes that it has left out. */
+  /** For each attempt so far, the ids of the nodes that it excluded, joined into one string. */
   readonly #tried = new Set<string>();
-  /** The last call or answer. A large page takes long everywhere, so waits count from here. */
+  /**
+   * The time of the last call or response. Waits are measured from here, because a large page is
+   * slow on every node.
+   */
   #sinceMs = 0;
   #attempts = 0;
   /** The error of the first attempt, which may use all nodes. */
@@ -22,6 +26,10 @@ export class PageRace<T> {
 
   constructor(
     private readonly context: Context,
+    /**
+     * Runs one attempt. It must call replicas through {@link scanReplica}, and skip the `excluded`
+     * ones.
+     */
     private readonly gather: (race: PageRace<T>, without: readonly PeerState[]) => Promise<T>,
   ) {
     this.result = new Promise((resolve, reject) => {
@@ -32,6 +40,7 @@ export class PageRace<T> {
     this.#attempt([]);
   }
 
+  /** Requests a page from one replica, and tracks the call so that it can be hedged. */
   async ask(peer: PeerState, request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     const { clock, hedging } = this.context;
     const sentAtMs = clock.monotonicMs();
@@ -45,7 +54,10 @@ export class PageRace<T> {
     return page;
   }
 
-  /** Call this every few milliseconds until there is a result. */
+  /**
+   * Starts another attempt if all pending calls are overdue. Call it every few milliseconds until
+   * there is a result.
+   */
   onTick(nowMs: number): void {
     const { hedging, counters } = this.context;
     const late = [...new Set(this.#waiting)];
@@ -53,7 +65,7 @@ export class PageRace<T> {
     if (!late.every((peer) => hedging.isOverdue(peer, peer.scans, this.#sinceMs, nowMs))) return;
     const calls = this.#waiting.length;
     this.#attempt(late);
-    // If the other nodes do not suffice, the attempt has asked nobody.
+    // If the remaining nodes do not suffice, the attempt has sent no call, and is not a hedge.
     if (this.#waiting.length > calls) counters.hedges++;
   }
 

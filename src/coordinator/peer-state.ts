@@ -1,3 +1,6 @@
+// What a coordinator knows about each node: whether it can be called now, and how fast it responds.
+// Operations report every call and response here, and use the result to order and skip replicas.
+
 import type { ErrorCode } from '../core/errors.js';
 import { AnswerTimes } from '../core/load/answer-times.js';
 import { NO_BYTES } from '../core/bytes.js';
@@ -20,7 +23,10 @@ import { TrailingAccepts } from './trailing-accepts.js';
 
 type CallAnswer = ApplyAnswer | PrepareAnswer | ReadAnswer | ScanAnswer;
 
-/** Bounds the memory that a slow peer ties up. Beyond this it gets hints instead of writes. */
+/**
+ * These limits bound the memory that a slow peer ties up. Beyond them, it gets hints instead of
+ * writes.
+ */
 const MAX_OUTSTANDING_CALLS = 16_384;
 const MAX_OUTSTANDING_BYTES = 64 * 1024 * 1024;
 
@@ -38,38 +44,54 @@ function unreachable(message: string, code: ErrorCode = 'UNAVAILABLE'): ReplicaF
 
 export interface PeerStateOptions {
   readonly nodeId: string;
-  /** Returns the peer of a member, or the node's own replica. Called anew for each placement. */
+  /**
+   * Returns the interface for calling a member, which may be the local replica. It is called again
+   * for each new placement.
+   */
   readonly peerOf: (nodeId: string) => Peer;
-  /** A node that was suspected or believed dead has answered a request. */
+  /** Called when a node that gossip considered suspect or dead has responded. */
   readonly onAlive?: (nodeId: string) => void;
   readonly clock: Clock;
   readonly log?: Log;
-  /** The most bytes that may wait for one peer. Default: 64 MiB. */
+  /** The maximum size of the calls in flight to one peer. Default: 64 MiB. */
   readonly backlogBytes?: number;
 }
 
-/** What the coordinator knows of one node that stores data. This includes its own node. */
+/** The health and load of one node that stores data, which may be the coordinator's own node. */
 export class PeerState {
   readonly nodeId: string;
   readonly zone: string;
   readonly peer: Peer;
-  /** The coordinator's own node. It is always asked, and refuses by itself if it must. */
+  /**
+   * Whether this is the coordinator's own node. It is never skipped, and rejects calls itself if it
+   * must.
+   */
   readonly local: boolean;
-  /** Reads and pings. The kinds are kept apart: a node whose disk hangs still reads from memory. */
+  /**
+   * Response times of reads and pings. Each kind of call is tracked separately, because a node
+   * whose disk hangs still reads from memory.
+   */
   readonly reads = new AnswerTimes();
-  /** Writes and prepares, which wait for a sync. */
+  /** Response times of writes and Paxos prepares, which wait for a disk sync. */
   readonly writes = new AnswerTimes();
   readonly scans = new AnswerTimes();
+  /** Paxos accepts in flight to this node that reads of the same key should wait for. */
   readonly trailingAccepts = new TrailingAccepts();
-  /** What gossip believes of the node; 'alive' once it answers. */
+  /** The node's status according to gossip. Any response from the node resets it to 'alive'. */
   believed: MemberStatus = 'alive';
-  /** Whether a call has failed after a long silence. Until it answers, calls to it fail at once. */
+  /**
+   * Whether the circuit breaker has tripped: a call failed after a long silence, and the node has
+   * not responded since.
+   */
   isTripped = false;
   /**
-   * Until then calls fail at once. Afterwards they are sent again, even if no ping was answered.
+   * Until this time, calls fail immediately. Afterwards they are sent again, even if no ping has
+   * succeeded.
    */
   #trippedUntilMs = -Infinity;
-  /** When the first call since its last answer was sent, or the first ping has failed. */
+  /**
+   * The time of the first call or failed ping since the last response. Infinity if there was none.
+   */
   #unheardSinceMs = Infinity;
   #probedAtMs = -Infinity;
   #calls = 0;
@@ -93,14 +115,20 @@ export class PeerState {
     return this.believed !== 'alive';
   }
 
-  /** Whether the node is silent or suspected. Requests then ask it last, and do not count on it. */
+  /**
+   * Whether the node is suspected by gossip, or is silent (responding to none of its pending
+   * calls). Requests then call it last, and do not rely on it.
+   */
   isAvoided(nowMs: number): boolean {
     const { reads, writes, scans } = this;
     const isSilent = reads.isAvoided(nowMs) || writes.isAvoided(nowMs) || scans.isAvoided(nowMs);
     return this.suspect || (isSilent && this.peer.isTransferring !== true);
   }
 
-  /** Reads a header and ignores it. Silence shows only while a call waits. */
+  /**
+   * Sends a dummy read, because silence can only be detected while a call is pending. Probes are
+   * rate-limited.
+   */
   probe(placementVersion: number): void {
     const { clock } = this.options;
     const sentAtMs = clock.monotonicMs();
@@ -108,7 +136,8 @@ export class PeerState {
     if (isKnown || this.local || this.obstacle(sentAtMs) !== undefined) return;
     this.#probedAtMs = sentAtMs;
     const onRead = (_: number, answer: ReadAnswer): void => {
-      // A node that does not hold the key refuses, which is an answer too.
+      // A node that does not hold the key refuses the read, which also proves that it is
+      // responsive.
       if (answer.kind === 'failed' || answer.kind === 'unreachable') this.reads.ended();
       else this.reads.answered(sentAtMs, clock.monotonicMs());
     };
@@ -118,7 +147,7 @@ export class PeerState {
     this.peer.read(call, 0, 'header');
   }
 
-  /** Why the node can't be sent a call now; undefined if it can. */
+  /** Returns the reason why the node cannot be called now, or undefined if it can. */
   obstacle(nowMs: number): ReplicaFailure | undefined {
     if (this.local) return undefined;
     if (!this.peer.connected) return this.peer.unavailable ?? NOT_CONNECTED;
@@ -132,7 +161,7 @@ export class PeerState {
     return undefined;
   }
 
-  /** `kind` is `reads`, `writes` or `scans`. */
+  /** Records that a call was sent. `times` is this node's `reads`, `writes` or `scans`. */
   sent(kind: AnswerTimes, nowMs: number, bytes: number): void {
     kind.sent(nowMs);
     this.#calls++;
@@ -140,7 +169,7 @@ export class PeerState {
     if (nowMs < this.#unheardSinceMs) this.#unheardSinceMs = nowMs;
   }
 
-  /** Records the answer to a call of `bytes` that was sent at `sentAtMs`. */
+  /** Records the response to a call of size `bytes` that was sent at `sentAtMs`. */
   answered(kind: AnswerTimes, answer: CallAnswer, bytes: number, sentAtMs: number): void {
     const nowMs = this.options.clock.monotonicMs();
     if (isReplicaFailure(answer)) kind.ended();
@@ -151,7 +180,9 @@ export class PeerState {
     else if (answer.kind !== 'unreachable') this.#heard();
   }
 
-  /** `roundTripMs` is undefined if no answer came. */
+  /**
+   * Records the result of a gossip ping. `roundTripMs` is undefined if the ping got no response.
+   */
   pinged(roundTripMs: number | undefined): void {
     const nowMs = this.options.clock.monotonicMs();
     if (roundTripMs === undefined) return this.#failed(nowMs);
@@ -174,8 +205,10 @@ export class PeerState {
   }
 
   /**
-   * Requests that need a silent peer wait until their deadlines, and fill the windows of clients. A
-   * short deadline or a lost call proves nothing, so only a failure after a long silence counts.
+   * Records a failed call, and trips the circuit breaker if the node has been silent for a long
+   * time. Without the breaker, requests that need a silent peer would wait until their deadlines,
+   * and use up the clients' concurrency limits. A short deadline or a single lost call proves
+   * nothing, so other failures do not trip it.
    */
   #failed(nowMs: number): void {
     this.#unheardSinceMs = Math.min(this.#unheardSinceMs, nowMs);
@@ -189,7 +222,10 @@ export class PeerState {
   }
 }
 
-/** The order in which to ask peers, as indexes: the coordinator itself, then the fastest, then suspects. */
+/**
+ * Returns the indexes of `peers` in the order in which to call them: the local node, then the
+ * others by response time, then the suspected ones.
+ */
 export function orderPeers(
   peers: readonly Pick<PeerState, 'local' | 'suspect' | 'typicalMs'>[],
 ): number[] {

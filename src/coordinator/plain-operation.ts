@@ -9,8 +9,9 @@ import type { Operation } from './request.js';
 import type { Target } from './validation.js';
 
 /**
- * What reads and writes without Paxos share. The object is itself the call that every replica gets,
- * and each replica answers for its own slot. So a request needs no closure for each replica.
+ * The base class of the coordinator's plain reads and writes, which are those that use no Paxos
+ * round. The operation is itself the call object that is passed to every replica, and each replica
+ * responds with its slot (its index in `peers`). A request therefore needs no closure per replica.
  */
 export abstract class PlainOperation extends InFlightRequest {
   override readonly operation: Operation;
@@ -20,8 +21,9 @@ export abstract class PlainOperation extends InFlightRequest {
   readonly traceparent: Uint8Array;
   readonly placementVersion: number;
   protected readonly peers: readonly PeerState[];
-  /** The last answer of each slot. */
+  /** The latest response of each replica, by slot. */
   protected readonly answers: SlotAnswer[] = [];
+  /** The count of known replica data losses when the operation began. */
   readonly #incarnationsVersion: number;
 
   constructor(
@@ -41,18 +43,24 @@ export abstract class PlainOperation extends InFlightRequest {
     this.#incarnationsVersion = context.incarnations.version;
   }
 
+  /** Builds the per-replica report that is returned to the client. */
   protected abstract receipt(): Receipt;
 
   expire(): void {
     this.fail('TIMED_OUT');
   }
 
-  /** No answer may count after the deadline: maintenance/record-repair.ts relies on that. */
+  /**
+   * No response may count after the deadline, because maintenance/record-repair.ts relies on that.
+   */
   protected get isLate(): boolean {
     return this.context.clock.monotonicMs() >= this.deadlineMs;
   }
 
-  /** Must run before every verdict: see {@link discardEarlierIncarnations}. */
+  /**
+   * Discards the responses of replicas that have lost data since the operation began. Call it
+   * before every check for a quorum.
+   */
   protected discardLost(
     tally: { discard(slot: number): void },
     isCounted?: (answer: SlotAnswer) => boolean,
@@ -62,7 +70,7 @@ export abstract class PlainOperation extends InFlightRequest {
     discardEarlierIncarnations(context.incarnations, since, peers, answers, tally, isCounted);
   }
 
-  /** Answers that the level was missed, and why. */
+  /** Responds with an error that explains why the consistency level was not met. */
   protected fail(code: ErrorCode, outcome: Outcome = 'none'): void {
     if (this.isInFlight) this.context.inFlight.remove(this);
     const receipt = this.receipt();

@@ -30,24 +30,35 @@ import type { Operation } from './request.js';
 import type { TrailingAccept } from './trailing-accepts.js';
 import { targetOf, type Target } from './validation.js';
 
-/** One read. {@link ReadTally} decides the next step, and this class carries it out. */
+/**
+ * Coordinates the read of one key. It requests the full record from one replica, and only the
+ * header from as many others as the consistency level needs. If they differ, it repairs the stale
+ * replicas before it responds. If a read repair is not possible or not sufficient, the read
+ * continues as a Paxos round.
+ *
+ * {@link ReadTally} decides each next step, and this class carries it out. A slot is the index of a
+ * replica in `peers`.
+ */
 export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall {
+  /** Tells replicas that a record from this operation is a repair, and not a new write. */
   readonly source = 'copy';
+  /** True while hedged calls are being sent, so that traces can mark them. */
   isHedging = false;
   readonly #tally: ReadTally;
-  /** Slots that were asked after the start. */
+  /** The slots that were sent a read after the initial ones. */
   #askedLater: Slots = 0;
-  /** When a further read or a repair was last sent. Its latency is counted from then. */
+  /** When a follow-up read or a repair was last sent. Its latency is measured from then. */
   #askedAgainMs: number;
   /** When the last call was sent, by the clock of {@link Context.hedging}. */
   #waitsSinceMs: number;
-  /** Whether a replica refused a repair, or did not answer, because of a promised ballot. */
+  /** Whether a replica refused a read or a repair because of a promised Paxos ballot. */
   #metPromise = false;
 
   constructor(
     context: Context,
     target: Target,
     startedMs: number,
+    /** How many times this read has been restarted. */
     private readonly rereads = 0,
   ) {
     super(context, target, startedMs);
@@ -117,6 +128,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.#proceed();
   }
 
+  /** Marks slow replicas as overdue, and hedges their calls. */
   override onTick(nowMs: number): void {
     const tally = this.#tally;
     const { expected } = tally;
@@ -135,7 +147,9 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.operation.onAnswer(failure('CANCELLED', 'none', 'the caller cancelled the read'));
   }
 
-  /** Replicas verify what they read from disk. This verifies what came over the network. */
+  /**
+   * Verifies a record that arrived over the network. Replicas only verify what they read from disk.
+   */
   #isUndamaged(answer: ReadAnswer): boolean {
     return (
       answer.kind !== 'found' ||
@@ -148,10 +162,14 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     return this.key.length + this.record.length;
   }
 
+  /**
+   * Returns the slots that count for the consistency level and can be called, in order of
+   * preference.
+   */
   #reachable(): readonly number[] {
     const order = this.target.route.readOrder(this.startedMs);
     for (const slot of order) {
-      // The list is copied only if some replica can't be asked.
+      // The list is copied only if some replica cannot be called.
       if (!this.#canAsk(slot)) return order.filter((one) => this.#canAsk(one));
     }
     return order;
@@ -163,6 +181,9 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     );
   }
 
+  /**
+   * Sends the reads and repairs that the tally requests, and ends the operation if it has a result.
+   */
   #proceed(isHedging = false): void {
     const tally = this.#tally;
     this.discardLost(tally, wasAsked);
@@ -177,11 +198,11 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     else if (tally.expected === 0) this.#onlyOverdueLeft();
   }
 
-  /** The read would have to wait for replicas that may never answer. */
+  /** Handles a read whose pending replicas are all overdue, and may never respond. */
   #onlyOverdueLeft(): void {
     if (this.#metPromise) return this.#continueAsRound();
     if (this.operation.prefersStale !== true || !this.#tally.lacksMinVersion) return;
-    // A watch must not pass over what its own replica holds.
+    // A watch must not skip a version that the local replica holds, so wait for that replica.
     const own = this.answers[this.peers.findIndex(({ local }) => local)];
     if (own !== 'pending') this.#stale();
   }
@@ -208,6 +229,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.answers[slot] = 'pending';
     const peer = this.peers[slot] as PeerState;
     peer.sent(peer.reads, nowMs, this.key.length);
+    // If a Paxos accept for the key is still in flight to this replica, read after it, to avoid a
+    // needless repair.
     const accept = peer.trailingAccepts.find(this.keyHash);
     if (accept === undefined) peer.peer.read(this, slot, part);
     else this.#askAfter(accept, slot, part);
@@ -222,7 +245,10 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.context.rounds.read(this.target);
   }
 
-  /** A round has replaced the record found here, which may never have taken effect. */
+  /**
+   * Restarts the read, because a Paxos round has replaced the record that it found, which may never
+   * have taken effect.
+   */
   #restart(): void {
     if (this.rereads === MAX_REREADS) return this.#continueAsRound();
     const { context, target, rereads } = this;
@@ -265,7 +291,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.operation.onAnswer(staleAnswer(this.#tally.newest, minVersion, this.receipt()));
   }
 
-  /** The error also says why a replica could not be asked. */
+  /** Adds to the error why each unavailable replica was not called. */
   protected override fail(code: ErrorCode): void {
     for (const [slot, peer] of this.peers.entries()) {
       if (this.answers[slot] === 'not-asked')
@@ -287,22 +313,29 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   }
 }
 
-/** A slot that is pending or has failed may still count with an earlier answer. */
+/**
+ * A replica whose latest call is pending or has failed may still be counted for an earlier
+ * response.
+ */
 function wasAsked(answer: SlotAnswer): boolean {
   return answer !== 'not-asked';
 }
 
-/** Whether a read may not answer this record without a round, although enough replicas have it. */
+/** Whether returning this record requires a Paxos round, even though enough replicas have it. */
 function needsRound(record: Uint8Array, hasExpired: boolean, options: CallOptions): boolean {
+  // The record is a plain write on top of a transaction's intent, so it may never take effect.
   if (coversIntent(record)) return true;
   // Clocks differ, so a round must decide that a record has expired. The age of a lock needs a
-  // round too: replicas tell it when they store the record.
+  // round too, because replicas report it when they store the record.
   return (
     options.level === 'LINEARIZABLE' && (hasExpired || (options.lockAge && !isTombstone(record)))
   );
 }
 
-/** Returns why the read cannot start, if it cannot. */
+/**
+ * Starts a read. Returns an error instead if the key's replicas cannot satisfy the consistency
+ * level.
+ */
 export function startRead(
   context: Context,
   operation: Operation,
@@ -314,7 +347,10 @@ export function startRead(
   return undefined;
 }
 
-/** A read for the node itself, or for a scan or watch that is admitted already. It is never shed. */
+/**
+ * Reads a key for the node itself, or for a scan or watch that is already admitted. It bypasses
+ * admission control.
+ */
 export function readKey(
   context: Context,
   { level, zone, traceparent }: Pick<CallOptions, 'level' | 'zone' | 'traceparent'>,

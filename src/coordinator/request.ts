@@ -1,3 +1,6 @@
+// The interface of the coordinator, the part of a node that executes client requests across
+// replicas. The node's server calls it, and `NodeCoordinator` implements it.
+
 import type { CallSignal } from '../core/cancellation.js';
 import type { Version } from '../core/records/version.js';
 import type { NodeCall, PageAnswer, PageRequest } from '../io/messages/link.js';
@@ -5,29 +8,47 @@ import type { ReplicaCopy } from '../io/messages/peer.js';
 
 /** One request to coordinate. The caller passes its own object, so a request needs no closures. */
 export interface Operation extends Omit<NodeCall, 'timeoutMs'> {
-  /** Time on the node's monotonic clock. */
+  /** The deadline, on the node's monotonic clock. */
   readonly deadlineMs: number;
-  /** For the node's own reads: the record is answered as it is, even with an intent. */
+  /**
+   * For internal reads: returns the record as stored, even if it carries a transaction's
+   * provisional write (an intent).
+   */
   readonly keepsIntent?: boolean;
-  /** For the node's own reads: STALE is better than a wait for a silent node's `minVersion`. */
+  /**
+   * For internal reads: fails with STALE instead of waiting for an unresponsive replica that may
+   * have `minVersion`.
+   */
   readonly prefersStale?: boolean;
 }
 
-/** Carries out requests: sends them to replicas, counts answers, repairs, and answers. */
+/**
+ * Executes requests: sends them to replicas, counts the responses, repairs stale copies, and
+ * responds.
+ */
 export interface Coordinator {
   /**
-   * Validates the operation and carries it out. Calls `operation.onAnswer` exactly once, possibly
-   * before this returns. The bytes of the operation must never be reused: they may still be sent
-   * after the answer.
+   * Validates and executes the operation. Calls `operation.onResponse` exactly once, possibly
+   * before this method returns. The operation's buffers must never be reused, because they may
+   * still be sent to replicas after the response.
    */
   execute(operation: Operation): void;
-  /** Answers CANCELLED at once and sends nothing more. Does nothing after the answer. */
+  /**
+   * Responds with CANCELLED immediately, and sends no further calls. Does nothing if the operation
+   * has completed.
+   */
   cancel(operation: Operation): void;
-  /** `deadlineMs` is on the node's monotonic clock. It replaces the timeout in the request. */
+  /**
+   * Reads one page of a scan, watch or snapshot. `deadlineMs` is on the node's monotonic clock, and
+   * replaces the timeout in the request.
+   */
   page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer>;
-  /** Asks each replica of a key what it holds, in the order of the preference list. */
+  /** Returns each replica's copy of a key, in the order of the preference list, for debugging. */
   explain(key: Uint8Array, deadlineMs: number): Promise<readonly ReplicaCopy[]>;
-  /** A version for a request that came without one. May wait until the clock bound is on disk. */
+  /**
+   * Returns a version for a request that arrived without one. It may wait until the clock's upper
+   * bound is on disk.
+   */
   stamp(): Promise<Version>;
 }
 
@@ -35,14 +56,15 @@ export interface CoordinatorCounters {
   readonly inFlight: number;
   writes: number;
   reads: number;
-  /** Pages, not whole scans. */
+  /** The number of scan pages, not of whole scans. */
   scans: number;
-  /** CASPaxos rounds, for LINEARIZABLE requests and for plain ones that met a promise. */
+  /** CASPaxos rounds, for LINEARIZABLE requests and for others that a promised ballot blocked. */
   rounds: number;
   /** Read repairs. */
   repairs: number;
   hedges: number;
   /** Requests refused with OVERLOADED. */
   shed: number;
+  /** Writes refused because the client's timestamp was too far from this node's clock. */
   driftRefusals: number;
 }

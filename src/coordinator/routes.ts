@@ -1,3 +1,6 @@
+// Maps keys to replicas for the coordinator. A key hashes to a partition, and the placement assigns
+// each partition to members. A route combines a partition's replicas with their current health.
+
 import { invalidArgument } from '../core/errors.js';
 import { invariant } from '../core/invariant.js';
 import { mapShared, partitionOf, type Placement } from '../core/cluster/placement.js';
@@ -6,7 +9,10 @@ import { firstSlots, MAX_SLOTS, NO_SLOTS, slotBit, type Slots } from '../core/qu
 import { SLICE_MS } from '../core/load/tuning.js';
 import { orderPeers, PeerState, type PeerStateOptions } from './peer-state.js';
 
-/** The replicas of one partition. The index in `peers` is the replica's slot in all tallies. */
+/**
+ * The replicas of one partition. A replica's index in `peers` is called its slot, and `Slots` is a
+ * bit set of them.
+ */
 export class Route {
   readonly all: Slots;
   #order: readonly number[] = [];
@@ -24,7 +30,10 @@ export class Route {
     this.all = firstSlots(peers.length);
   }
 
-  /** The slots in the order in which reads and prepares ask them. */
+  /**
+   * Returns the slots in the order in which reads and Paxos prepares call them. The order by
+   * response time is cached briefly, but unresponsive replicas are moved to the end on every call.
+   */
   readOrder(nowMs: number): readonly number[] {
     if (nowMs - this.#orderedAtMs >= SLICE_MS) {
       this.#order = orderPeers(this.peers);
@@ -42,7 +51,10 @@ export class Route {
     return (this.peers[slot] as PeerState).isAvoided(nowMs);
   }
 
-  /** How many of the `counted` replicas must answer at a level. */
+  /**
+   * Returns how many replicas must respond at a consistency level, if `counted` replicas count
+   * toward it.
+   */
   neededAt(level: Consistency, counted: number): number {
     return level === 'QUORUM' || level === 'LINEARIZABLE'
       ? this.quorum
@@ -72,14 +84,14 @@ export interface RouteTable {
   readonly placement: Placement;
   /** In the order of `placement.members`. */
   readonly members: readonly PeerState[];
-  /** By partition. */
+  /** Indexed by partition. */
   readonly routes: readonly Route[];
 }
 
 function createRouteTable(placement: Placement, members: readonly PeerState[]): RouteTable {
   const replicas = mapShared(placement.preference, (list) => {
     const peers = list.flatMap((member) => members[member] ?? []);
-    // If a node were listed twice, its two answers could pass for a majority.
+    // If a node were listed twice, its two responses could pass for a majority.
     invariant(
       peers.length === list.length && new Set(peers).size === peers.length,
       'the replicas of a key are not different members of the cluster',
@@ -90,6 +102,7 @@ function createRouteTable(placement: Placement, members: readonly PeerState[]): 
     (peers, partition) =>
       new Route(
         peers,
+        // Use the version of the last member list that moved this partition.
         placement.moved?.[partition] ?? placement.version,
         placement.quorumOf?.(partition),
       ),
@@ -101,7 +114,10 @@ export function routeOf(table: RouteTable, keyHash: number): Route {
   return table.routes[partitionOf(keyHash)] as Route;
 }
 
-/** The state of each member, and the routes, which are rebuilt whenever the placement changes. */
+/**
+ * Holds the state of each member and the route table, and rebuilds both whenever the placement
+ * changes.
+ */
 export class Router {
   readonly #peers = new Map<string, PeerState>();
   #table: RouteTable | undefined;
@@ -125,6 +141,7 @@ export class Router {
   }
 
   peer(nodeId: string): PeerState | undefined {
+    // Rebuild the peer states first if the placement has changed.
     this.routes();
     return this.#peers.get(nodeId);
   }

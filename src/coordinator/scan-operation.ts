@@ -54,8 +54,8 @@ const CHARGE_BYTES = 64 * 1024;
 /** Maximum number of keys that are read again at once. Fewer if their records are large. */
 const REREADS_AT_ONCE = 32;
 /**
- * A node that covers part of the partitions is asked for that part of the page, plus a margin,
- * because keys are not spread evenly.
+ * A node that serves a fraction of the partitions is asked for that fraction of the page, times
+ * SHARE_MARGIN, plus SHARE_EXTRA_KEYS, because keys are not spread evenly.
  */
 const SHARE_MARGIN = 1.1;
 const SHARE_EXTRA = 8;
@@ -64,12 +64,15 @@ type Range = Pick<RangeCall, 'gte' | 'lt'>;
 type Race = PageRace<MergedRange | ReplicaPage>;
 
 /**
- * Reads one page of a scan.
+ * Coordinates the read of one page of a range scan.
  *
- * Each node of a cover sends a page of its partitions. The pages are merged as far as all of them
- * reach. Keys on which replicas differ are read again one by one: that repairs them, so a later
- * scan never returns an older value. It also fetches records of which only the header came.
- * Deleted, expired and reserved keys are left out.
+ * Keys are hashed to partitions, so a scan needs a *cover*: a set of nodes that together hold each
+ * partition as many times as the consistency level requires. Each node sends a page for its *part*
+ * of the cover, and the pages are merged up to the last key that all of them reach.
+ *
+ * Keys on which replicas differ are read again individually. That repairs them, so a later scan
+ * never returns an older value. Keys for which only a header arrived are also read again. Deleted,
+ * expired and reserved (internal) keys are omitted.
  */
 export class ScanOperation extends InFlightRequest {
   readonly bytes = CHARGE_BYTES;
@@ -83,7 +86,7 @@ export class ScanOperation extends InFlightRequest {
     private readonly plans: ScanPlans,
     private readonly request: Omit<NodeScan, 'kind'>,
     readonly deadlineMs: number,
-    /** Applied to the answer of each key that is read again. */
+    /** Transforms the response for each key that is read again. */
     private readonly checked = (answer: NodeAnswer) => answer,
   ) {
     super();
@@ -97,7 +100,8 @@ export class ScanOperation extends InFlightRequest {
   start(): void {
     this.context.inFlight.add(this);
     this.#page().then(
-      // Replicas rely on this: no answer counts after the deadline (maintenance/record-repair.ts).
+      // No response may count after the deadline, because maintenance/record-repair.ts relies on
+      // that.
       (page) =>
         this.context.clock.monotonicMs() < this.deadlineMs ? this.#finish(page) : this.expire(),
       (error: unknown) => this.#finish(failureOf(error)),
@@ -128,10 +132,11 @@ export class ScanOperation extends InFlightRequest {
     this.#race = new PageRace(this.context, (race, without) => this.#gather(race, range, without));
     const found = await this.#race.result;
     this.#race = undefined;
+    // The result is either merged pages, or a single page that all other replicas confirmed.
     return 'keys' in found ? this.#build(found) : this.#liveEntriesOf(found);
   }
 
-  /** The range that the pages before this one have left. */
+  /** Returns the part of the range that earlier pages have not covered. */
   #remainingRange(): Range {
     const { gte, lt, reverse, token } = this.request;
     if (token.length === 0) return { gte, lt };
@@ -140,13 +145,12 @@ export class ScanOperation extends InFlightRequest {
   }
 
   /**
-   * Asks the nodes of a cover, and merges their pages.
+   * Requests pages from the nodes of a cover, and merges them. If nodes fail, it tries once more
+   * with a cover that excludes them.
    *
-   * If nodes fail, it asks a second cover without them.
-   *
-   * If all nodes hold the same partitions, only the first sends a page, and the others a digest of
-   * it. Equal digests confirm the page. Otherwise the others are asked again, this time for
-   * headers.
+   * If all nodes hold the same partitions (the cover is mirrored), only the first sends a page, and
+   * the others send a digest of it. Equal digests confirm the page. Otherwise the others are
+   * queried again, this time for headers.
    */
   async #gather(
     race: Race,
@@ -161,7 +165,7 @@ export class ScanOperation extends InFlightRequest {
     for (let attempt = 1; ;) {
       const { level, zone, reverse, keysOnly } = this.request;
       const nowMs = this.context.clock.monotonicMs();
-      // A cancelled scan has been answered already, so its caller never sees this error.
+      // A canceled scan has already responded, so its caller never sees this error.
       if (!this.isInFlight || nowMs >= this.deadlineMs) throw new KvError('TIMED_OUT', LATE);
       const cover = this.plans.planFor(level, zone, without, nowMs);
       const pages = await this.#askAll(race, cover, range, byDigest && cover.isMirrored, earlier);
@@ -182,6 +186,8 @@ export class ScanOperation extends InFlightRequest {
       if (failures.length === 0) {
         const [own, ...others] = answered as [MergePage & ReplicaPage];
         const isConfirmed = byDigest && cover.isMirrored && areDigestsOf(own, others);
+        // A plain write on top of a transaction's intent may never take effect, so it must be read
+        // again.
         if (isConfirmed && !own.entries.some(({ record }) => coversIntent(record))) return own;
         if (!byDigest || answered.every(({ digest }) => digest === undefined)) {
           return mergePages(answered, cover.assigned, reverse, !keysOnly);
@@ -203,7 +209,10 @@ export class ScanOperation extends InFlightRequest {
     return this.plans.table.members[part.member] as PeerState;
   }
 
-  /** Asks in reverse order: the first part may be this node's, which reads while others work. */
+  /**
+   * Requests the page of every part, reusing those from earlier attempts. It goes in reverse order,
+   * because the first part may be local, and is then read while the other nodes work.
+   */
   #askAll(
     race: Race,
     cover: ScanCover,
@@ -236,7 +245,8 @@ export class ScanOperation extends InFlightRequest {
     const { whole } = asDigest ? (parts[0] as CoverPart) : part;
     const share = Math.min((countPartitions(part.partitions) / PARTITIONS) * SHARE_MARGIN, 1);
     const peer = this.#peerOf(part);
-    // Calls to other nodes leave at the end of this turn, so the local read starts in the next.
+    // Calls to other nodes are sent at the end of this event loop turn, so start the local read in
+    // the next.
     if (peer.local && parts.length > 1) await nextTurn(this.context.timers);
     const page = await race.ask(
       peer,
@@ -261,13 +271,17 @@ export class ScanOperation extends InFlightRequest {
     return page;
   }
 
-  /** Answers a page on which all replicas agree, without deleted, expired and reserved keys. */
+  /**
+   * Builds the result from a page on which all replicas agree, omitting deleted, expired and
+   * reserved keys.
+   */
   #liveEntriesOf({ entries, scannedTo }: ReplicaPage): NodePage {
     const nowMs = this.context.clock.wallMs();
     const alive = entries.filter(({ key, record }) => !isDead(record, nowMs) && !isReserved(key));
     return this.#pageOf(alive, scannedTo);
   }
 
+  /** Builds the result from merged pages. Keys that need it are read again, in batches. */
   async #build({ keys, scannedTo }: MergedRange): Promise<NodePage> {
     const entries: KeyRecord[] = [];
     let bytes = 0;
@@ -295,7 +309,10 @@ export class ScanOperation extends InFlightRequest {
     return this.#pageOf(entries, scannedTo);
   }
 
-  /** A page after which the scan resumes at `resumeAfter`; undefined if the range is finished. */
+  /**
+   * Builds a page whose token resumes the scan after `resumeAfter`, which is undefined if the range
+   * is finished.
+   */
   #pageOf(entries: readonly KeyRecord[], resumeAfter: Uint8Array | undefined): NodePage {
     let newest: KeyRecord | undefined;
     for (const entry of entries) {
@@ -304,12 +321,16 @@ export class ScanOperation extends InFlightRequest {
     if (newest !== undefined) this.context.observe(versionOf(newest.record));
     const token = resumeAfter === undefined ? NO_BYTES : encodeScanToken(this.#scope, resumeAfter);
     if (this.request.countOnly !== true) return { kind: 'page', entries, token };
-    // The client's clock must pass the newest version, and its progress names the last key.
+    // A count returns only two entries: the newest, so that the client's clock advances past it,
+    // and the last, so that the client can report its progress.
     const kept = entries.filter((entry, at) => entry === newest || at === entries.length - 1);
     return { kind: 'page', entries: kept, omitted: entries.length - kept.length, token };
   }
 
-  /** Where the next batch of keys ends, so that few enough of them must be read again. */
+  /**
+   * Returns the index at which the next batch of keys ends, limiting the number and size of its
+   * rereads.
+   */
   #batchEnd(keys: readonly MergedKey[], start: number, nowMs: number): number {
     let rereads = 0;
     let bytes = 0;
@@ -329,7 +350,10 @@ export class ScanOperation extends InFlightRequest {
     return !whole && !this.request.keysOnly && !isDead(newest, nowMs);
   }
 
-  /** The record to answer for each key, held by as many replicas as the level needs. */
+  /**
+   * Returns the record for each key, after ensuring that as many replicas hold it as the level
+   * needs.
+   */
   async #recordsOf(keys: readonly MergedKey[], nowMs: number): Promise<(Uint8Array | undefined)[]> {
     const records = keys.map(({ newest }) => newest);
     const rereads: Promise<void>[] = [];
@@ -345,8 +369,8 @@ export class ScanOperation extends InFlightRequest {
     records: (Uint8Array | undefined)[],
     index: number,
   ): Promise<void> {
-    // This read may ask other replicas than the scan did. `minVersion` makes it find, and repair,
-    // at least what the scan saw.
+    // This read may call other replicas than the scan did. `minVersion` makes it find, and repair,
+    // at least the version that the scan saw.
     const { context, request, deadlineMs, checked } = this;
     let answer = checked(await readKey(context, request, deadlineMs, key, versionBytesOf(newest)));
     if (answer.code === 'STALE')
@@ -362,7 +386,10 @@ export class ScanOperation extends InFlightRequest {
   }
 }
 
-/** The key after which a scan resumes. Throws INVALID_ARGUMENT if the token is not for this scan. */
+/**
+ * Returns the key after which a scan resumes. Throws INVALID_ARGUMENT if the token is not for this
+ * scan.
+ */
 export function lastKeyOf(scope: TokenScope, token: Uint8Array): Uint8Array {
   const last = decodeScanToken(scope, token);
   if (last !== undefined) return last;
@@ -374,13 +401,13 @@ function isDead(record: Uint8Array, nowMs: number): boolean {
   return isTombstone(record) || isExpired(record, nowMs);
 }
 
-/** A page from the first attempt. It is used again if another node of the cover failed. */
+/** A page from an earlier attempt, which is reused if the next cover has the same part. */
 interface EarlierPage {
   readonly part: CoverPart;
   readonly page: ReplicaPage;
 }
 
-/** The page that this node sent for the same part in an earlier attempt. */
+/** Returns the page that a node sent for the same part in an earlier attempt, if any. */
 function pageFrom(earlier: readonly EarlierPage[], { member, partitions, whole }: CoverPart) {
   return earlier.find(
     ({ part }) =>
@@ -390,7 +417,7 @@ function pageFrom(earlier: readonly EarlierPage[], { member, partitions, whole }
   )?.page;
 }
 
-/** The version as 16 bytes, for use as a `minVersion`. */
+/** Returns the version as 16 bytes, for use as a `minVersion`. */
 function versionBytesOf(header: Uint8Array | undefined): Uint8Array {
   return header === undefined ? NO_BYTES : header.subarray(VERSION_AT, HEADER_BYTES);
 }
@@ -403,6 +430,7 @@ function scanFailure(code: ErrorCode, message: string): NodeFailure {
   return { kind: 'failure', code, outcome: 'none', message };
 }
 
+/** Converts a thrown error to the failure response of a page request. */
 export function failureOf(error: unknown): NodeFailure {
   return error instanceof KvError
     ? scanFailure(error.code, error.message)

@@ -1,3 +1,6 @@
+// Plans which nodes a scan reads from. The plan is a "cover": a set of nodes that together hold
+// each partition as many times as the consistency level requires.
+
 import { isLocal, type Consistency } from '../core/quorums/consistency.js';
 import { invalidArgument, KvError, type ErrorCode } from '../core/errors.js';
 import { coverPartitions, type ScanCover } from '../core/scans/scan-cover.js';
@@ -9,12 +12,12 @@ import { LONG_SILENCE_MS } from '../core/load/tuning.js';
 
 const MAX_PLANS = 64;
 
-/** Nodes that a scan does not ask, each with the code of its failure. */
+/** The nodes that a scan must not call, each with the code of its failure. */
 type LeftOut = ReadonlyMap<PeerState, ErrorCode>;
 
 const PLANS = new WeakMap<RouteTable, ScanPlans>();
 
-/** The plans that all scans of one placement share. */
+/** Returns the plan cache that all scans share while this route table is current. */
 export function plansOf(table: RouteTable): ScanPlans {
   const plans = PLANS.get(table) ?? new ScanPlans(table);
   PLANS.set(table, plans);
@@ -22,26 +25,27 @@ export function plansOf(table: RouteTable): ScanPlans {
 }
 
 /**
- * Chooses the nodes that a scan asks, and for which partitions. A plan costs more than a page, so
- * it is kept for each level and set of reachable nodes.
+ * Chooses the nodes that a scan calls, and the partitions that each one serves. Computing a plan
+ * costs more than reading a page, so plans are cached by level, zone and node health.
  */
 export class ScanPlans {
   readonly #plans = new Map<string, { readonly cover: ScanCover; readonly madeAtMs: number }>();
 
   constructor(
     readonly table: RouteTable,
-    /** For a watch: only these partitions are scanned, and the own replica must take part. */
+    /** For a watch: only these partitions are scanned, and the local replica must take part. */
     private readonly watched?: PartitionSet,
   ) {}
 
   /**
-   * The cover for the level, from nodes that can be reached and are not in `without`. If there is
-   * none, throws NO_QUORUM, or OVERLOADED if that is why a replica is missing.
+   * Returns a cover for the level, made of reachable nodes that are not in `excluded`. If there is
+   * none, throws NO_QUORUM, or OVERLOADED if overload is why a replica is missing.
    */
   planFor(level: Consistency, zone: string, without: LeftOut, nowMs: number): ScanCover {
     const usable = this.table.members.map(
       (peer) => !without.has(peer) && peer.obstacle(nowMs) === undefined,
     );
+    // The cache key encodes each member as healthy (0), slow or suspected (1), or unusable (-1).
     const avoided = this.table.members.map((peer, at) =>
       usable[at] ? Number(peer.isAvoided(nowMs)) : -1,
     );
@@ -54,7 +58,10 @@ export class ScanPlans {
     return cover;
   }
 
-  /** Prefers filled replicas: one that is still copying a partition refuses the whole scan. */
+  /**
+   * Omits replicas that may still be copying the partition in a membership change, if the others
+   * suffice. Such a replica would refuse the whole scan.
+   */
   #preferFilled(replicas: number[], partition: number, needed: number): number[] {
     const { placement, members } = this.table;
     if (placement.isSwitching !== true) return replicas;
@@ -65,7 +72,7 @@ export class ScanPlans {
     return filled.length >= needed ? filled : replicas;
   }
 
-  /** Leaves out silent replicas, if the others suffice. */
+  /** Omits unresponsive replicas, if the others suffice. */
   #preferResponsive(replicas: number[], needed: number, nowMs: number): number[] {
     const responsive = replicas.filter((member) => {
       const peer = this.table.members[member] as PeerState;
@@ -108,6 +115,8 @@ export class ScanPlans {
     }
     const cover = coverPartitions(reachable, needed, orderPeers(members), self);
     if (cover.kind === 'cover') return cover;
+    // This partition has too few usable replicas. Report whether overload or unreachability is the
+    // cause.
     const { partition } = cover;
     const asked = needed[partition] as number;
     const found = reachable[partition]?.length ?? 0;

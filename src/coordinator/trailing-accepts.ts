@@ -1,17 +1,19 @@
 import { HashChains, type Chained } from '../core/hash-chains.js';
 
-/** An accept that a replica has been sent and has not answered. */
+/** A Paxos accept that is in flight to a replica. */
 export interface TrailingAccept extends Chained<TrailingAccept> {
-  /** The reads that wait for the answer. Allocated on first use. */
+  /** The reads to send once the replica has responded. Allocated on first use. */
   waiters: (() => void)[] | undefined;
 }
 
 /**
- * The accepts that one replica gets last, after a guard has held (core/paxos/guard.ts).
+ * Tracks the Paxos accepts that one replica receives later than the others. In a guarded round
+ * (core/paxos/guard.ts), some replicas are sent the record only after another replica has stored
+ * it.
  *
- * The client may have its answer before this replica has the record. A read that followed at once
- * would find that the replicas differ, and would need a repair or a round. So it waits for the
- * accept instead, which takes one sync. This only saves time: reads are correct without it.
+ * The client may then get its response before this replica has the record. An immediate read would
+ * find that the replicas differ, and would need a repair or a Paxos round. The read therefore waits
+ * for the accept, which takes one disk sync. This only saves time: reads are correct without it.
  */
 export class TrailingAccepts {
   readonly #accepts = new HashChains<TrailingAccept>();
@@ -22,13 +24,13 @@ export class TrailingAccepts {
     return accept;
   }
 
-  /** The replica has answered, or the call has failed. */
+  /** Removes an accept that has completed or failed, and sends the reads that waited for it. */
   remove(accept: TrailingAccept): void {
     this.#accepts.delete(accept);
     if (accept.waiters !== undefined) for (const read of accept.waiters) read();
   }
 
-  /** Returns an unanswered accept of a key with this hash, if there is one. */
+  /** Returns an accept in flight for a key with this hash, if there is one. */
   find(keyHash: number): TrailingAccept | undefined {
     if (this.#accepts.size === 0) return undefined;
     let accept = this.#accepts.chain(keyHash);

@@ -1,3 +1,7 @@
+// Validates client requests before the coordinator sends anything to replicas. The `check…`
+// functions do not throw: they return the error with which to reject the request, or undefined if
+// it is valid. A "stamp" is the version, a timestamp, that the client assigned to its write.
+
 import { isLocal, type Consistency } from '../core/quorums/consistency.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { checkExpiry } from '../core/records/expiry.js';
@@ -23,19 +27,23 @@ import type { CallOptions, RangeCall } from '../io/messages/link.js';
 import type { Operation } from './request.js';
 import { routeOf, type Route, type RouteTable } from './routes.js';
 
-/** `lt` may be the first key after the longest key, which is one byte longer. */
+/** A scan bound may be the successor of the longest key, which is one byte longer than that key. */
 const EXTRA_BOUND_BYTES = 1;
 
 const MAX_ZONE_LENGTH = 255;
 const { MAX_SAFE_INTEGER } = Number;
 
-/** A valid operation with the replicas of its key. */
+/** A valid operation, together with the replicas of its key. */
 export interface Target {
   readonly operation: Operation;
   readonly keyHash: number;
   readonly route: Route;
-  /** The replicas that count for its level, and how many of them it needs. */
+  /**
+   * The replicas that count toward the consistency level, as a bit set of indexes into
+   * `route.peers`.
+   */
   readonly counted: Slots;
+  /** How many of the `counted` replicas must respond. */
   readonly needed: number;
 }
 
@@ -50,7 +58,7 @@ export function checkGet(operation: Operation, limits: Limits): KvError | undefi
   return checkKey(operation.key, limits) ?? checkLevel(operation.options);
 }
 
-/** What is wrong with a question for the outcome of a request; undefined if nothing. */
+/** Validates a query for whether an earlier request took effect. */
 export function checkOutcome(operation: Operation, limits: Limits): KvError | undefined {
   if (operation.options.level !== 'LINEARIZABLE') {
     return invalidArgument('consistency', 'only LINEARIZABLE requests can be asked about');
@@ -61,7 +69,9 @@ export function checkOutcome(operation: Operation, limits: Limits): KvError | un
   return checkKey(operation.key, limits);
 }
 
-/** What is wrong with a put, or else its version, which {@link checkStamp} must still check. */
+/**
+ * Validates a put. If it is valid, returns its version, which {@link checkStamp} must still check.
+ */
 export function checkPut(operation: Operation, keyHash: number, limits: Limits): KvError | Version {
   const bad = checkKey(operation.key, limits) ?? checkLevel(operation.options);
   if (bad !== undefined) return bad;
@@ -84,7 +94,7 @@ export function checkPut(operation: Operation, keyHash: number, limits: Limits):
   return fields.version;
 }
 
-/** CLOCK_DRIFT if a client's stamp is too far from this node's clock. */
+/** Returns CLOCK_DRIFT if a client's stamp is too far from this node's clock. */
 export function checkStamp(
   version: Version,
   wallMs: number,
@@ -101,8 +111,9 @@ export function checkStamp(
 }
 
 /**
- * CLOCK_DRIFT if a value would lose much of its time to live, because its stamp is old. Only a write
- * that cannot have taken effect is refused, since only that can be stamped again.
+ * Returns CLOCK_DRIFT if a value would lose much of its time to live because its stamp is `lagMs`
+ * old. Only a `fresh` write, one that cannot have taken effect yet, is rejected, because only such
+ * a write can be given a new stamp.
  */
 export function checkLag(
   { fresh, options: { maxLagMs } }: Operation,
@@ -114,7 +125,7 @@ export function checkLag(
   return new KvError('CLOCK_DRIFT', message);
 }
 
-/** What is wrong with a scan; its token is checked later. */
+/** Validates a scan. Its token is checked later. */
 export function checkScan(request: RangeCall, limits: Limits): KvError | undefined {
   const { limit } = request;
   if (!Number.isInteger(limit) || limit < 1 || limit > MAX_SCAN_LIMIT) {
@@ -134,6 +145,7 @@ export function checkScan(request: RangeCall, limits: Limits): KvError | undefin
   return checkLevel(request);
 }
 
+/** Validates the condition of a compare-and-set. */
 function checkExpectation({ options: { expect, level } }: Operation): KvError | undefined {
   if (expect.length === 0) return undefined;
   if (level !== 'LINEARIZABLE') {
@@ -144,6 +156,7 @@ function checkExpectation({ options: { expect, level } }: Operation): KvError | 
     : undefined;
 }
 
+/** Validates a counter increment. */
 function checkAddition({ record, options }: Operation): KvError | undefined {
   const { add, addWithTtl, level } = options;
   if (addWithTtl !== 0 && (add !== 0 || !hasExpiry(record))) {

@@ -25,18 +25,25 @@ import { PlainOperation } from './plain-operation.js';
 import type { Target } from './validation.js';
 
 /**
- * One write. The record goes to all replicas at once, and the caller is answered as soon as the
- * level is met or out of reach. The write then goes on until each replica has answered or timed
- * out, so that hints can be kept for those that failed.
+ * Coordinates one write below LINEARIZABLE. The record is sent to all replicas in parallel, and the
+ * caller gets a response as soon as the consistency level is met or can no longer be met. The
+ * operation then continues until each replica has responded or timed out, so that hints can be
+ * stored for those that failed.
+ *
+ * If Paxos promises or records block the write, it continues as a Paxos round. A slot is the index
+ * of a replica in `peers`.
  */
 export class WriteOperation extends PlainOperation implements ApplyCall {
   readonly source = 'write';
   readonly horizon = NO_HORIZON;
   readonly record: Uint8Array;
   readonly #tally: WriteTally;
-  /** The header of a newer record that a replica holds, which hides this write. */
+  /** The header of a newer record that a replica holds, which supersedes (shadows) this write. */
   #shadow: Uint8Array | undefined;
-  /** The highest version from a wrong clock that a replica holds. It would replace the write. */
+  /**
+   * The highest version from a faulty clock that a replica holds. It would override the write, so a
+   * round must place the write above it.
+   */
   #ahead: Uint8Array | undefined;
 
   constructor(context: Context, target: Target, startedMs: number) {
@@ -49,7 +56,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     return this.key.length + this.record.length;
   }
 
-  /** All replicas are asked at once, so there is nothing to do before the deadline. */
+  /** All replicas are called at once, so there is nothing to hedge before the deadline. */
   override get needsTicks(): boolean {
     return false;
   }
@@ -87,6 +94,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
       case 'applied':
         tally.stored(slot);
         break;
+      // The replica kept its own record, which is at least as new as the write.
       case 'kept':
         if (this.#isAhead(answer.header)) {
           const version = answer.header.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES);
@@ -135,14 +143,18 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     else if (!this.#mayAllBeFull) this.fail(missCode(answers));
   }
 
-  /** Disks often fill together. If the other replicas refuse too, the outcome is `none`. */
+  /**
+   * Whether to wait for the remaining replicas before failing. Disks often fill up together, and if
+   * all replicas refuse, the client can be told that the write had no effect.
+   */
   get #mayAllBeFull(): boolean {
     return !this.#tally.complete && this.#tally.answered === 0 && this.answers.some(isDiskFull);
   }
 
   /**
-   * A replica needs a round, and the write could still do without it. But if the replicas that it
-   * waits for are silent, only a round can finish it. This is rare, so it has a timer of its own.
+   * Handles a write that one replica blocked, but that the pending replicas could still complete.
+   * If those are unresponsive, only a Paxos round can finish it. This is rare, so it polls with a
+   * timer of its own.
    */
   #roundIfStalled(): void {
     this.context.timers.after(TICK_MS, () => {
@@ -166,9 +178,9 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   }
 
   /**
-   * Whether a replica did not store the write, but a round could: the replica has promised a
-   * ballot, or its record comes from a round or a wrong clock. Such a record may hold an older
-   * value under a higher version.
+   * Whether a replica did not store the write, but a Paxos round could. Either the replica has
+   * promised a ballot, or its record comes from a round or a faulty clock. Such a record may hold
+   * an older value under a higher version.
    */
   #needsRound(answer: SlotAnswer): boolean {
     if (typeof answer === 'string') return false;
@@ -176,12 +188,16 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     return this.#isAhead(answer.header) || !countsAs(answer.header, this.record);
   }
 
+  /** Whether a record's version is further ahead of this node's clock than the tolerated skew. */
   #isAhead(header: Uint8Array): boolean {
     const { clock, maxDriftMs } = this.context;
     return readWallMs(header, VERSION_AT) > reachMs(clock.wallMs(), maxDriftMs);
   }
 
-  /** Continues the write as a round, which proposes the record if no newer change is there. */
+  /**
+   * Continues the write as a Paxos round, which proposes the record unless the key has a newer
+   * change.
+   */
   #continueAsRound(): void {
     this.context.inFlight.remove(this);
     this.context.rounds.write(this.target, this.#tally.outcome, this.#ahead);

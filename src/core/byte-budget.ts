@@ -1,41 +1,48 @@
+// Memory-based admission control for a node's gRPC server. A `ByteBudget` limits the bytes that
+// calls hold across all connections, and each connection tracks its share in a `ByteAccount`.
+
 import type { CallSignal } from './cancellation.js';
 
-/** Work on so few bytes is bounded by its count, and never waits for a budget. */
+/** Work of at most this size never waits for the budget. Limits on the number of calls bound it. */
 export const SMALL_BYTES = 1024;
-/** Nor does work that leaves its connection with no more than this. */
+/** Work also never waits if its connection would hold at most this many bytes in total. */
 export const FREE_BYTES = 64 * 1024;
 
-/** Starts work whose turn has come. It must `take` the bytes of that work before it returns. */
+/** A callback that starts waiting work. It must `charge` that work's bytes before it returns. */
 export type Claim = () => void;
 
 export interface ByteLimits {
-  /** For the values that the node works on. */
+  /** The limit on work bytes: the values that the node is processing. */
   readonly callBytes: number;
-  /** A connection starts no work on large values while it holds this much, of both kinds. */
+  /**
+   * A connection starts no work on large values while its work and buffer bytes reach this limit.
+   */
   readonly connectionBytes: number;
-  /** For the buffers of all connections together. */
+  /** The limit on the buffer bytes of all connections together. */
   readonly bufferBytes: number;
 }
 
 /**
- * Bounds the memory of calls, however many connections make them. There are two kinds of bytes.
+ * Bounds the memory of calls, regardless of the number of connections. It counts two kinds of
+ * bytes.
  *
- * The node gives back the bytes of *work* by itself, so other work may wait for them. Accounts take
- * turns. Work starts while any byte is free, so no claim is too large. Work that holds bytes must
+ * *Work* bytes are held while the node processes a call. The node releases them without the
+ * client's help, so other work may wait for them. Waiting accounts are served round-robin. Work
+ * starts as long as any of the budget is free, so no claim is too large. Work that holds bytes must
  * never wait for the same budget.
  *
- * *Buffers* hold what a client has not read, or has sent only in part. That may last for ever, so
- * only the same connection waits for them. If all buffers together exceed their limit, the
- * connection whose bytes have not moved for longest is evicted.
+ * *Buffer* bytes hold data that a client has not read yet, or has only partly sent. That may last
+ * forever, so only the same connection waits for them. If all buffers together exceed their limit,
+ * the connection that has gone longest without progress is evicted.
  */
 export class ByteBudget {
   workBytes = 0;
   bufferBytes = 0;
   /** How many claims have had to wait. */
   waits = 0;
-  /** Accounts whose next claim waits only for the budget, in the order of their turns. */
+  /** Accounts whose next claim waits only for the budget, in the order in which they are served. */
   readonly #line = new Set<ByteAccount>();
-  /** Accounts with buffers. The last one has freed some most recently. */
+  /** Accounts that hold buffer bytes. The last one has released some most recently. */
   readonly #buffering = new Set<ByteAccount>();
   #isGranting = false;
 
@@ -45,12 +52,18 @@ export class ByteBudget {
     return this.workBytes < this.limits.callBytes && this.#line.size === 0;
   }
 
-  /** Buffers are half full. To put off evictions, each connection then moves one value at a time. */
+  /**
+   * Whether buffers are over half full. To delay evictions, each connection then transfers one
+   * value at a time.
+   */
   get isCrowded(): boolean {
     return 2 * this.bufferBytes > this.limits.bufferBytes;
   }
 
-  /** Only for {@link ByteAccount}: its bytes have changed by these amounts, or its claims have. */
+  /**
+   * Called by a {@link ByteAccount} when its bytes have changed by these amounts, or its claims
+   * have changed.
+   */
   changed(account: ByteAccount, workBytes: number, bufferBytes: number): void {
     this.workBytes += workBytes;
     this.bufferBytes += bufferBytes;
@@ -61,7 +74,10 @@ export class ByteBudget {
     if (this.#line.size > 0 && !this.#isGranting) this.#grant();
   }
 
-  /** Spares accounts that hold less than half the average, because ending them would free little. */
+  /**
+   * Evicts the account that has stalled longest. Skips accounts that hold less than half the
+   * average, because closing them would free little.
+   */
   #evictOne(): void {
     const leastBytes = this.bufferBytes / this.#buffering.size / 2;
     for (const account of this.#buffering)
@@ -82,7 +98,7 @@ export class ByteBudget {
   }
 }
 
-/** What one connection holds of a budget, and what it waits for. */
+/** One connection's share of a budget: the bytes that it holds, and its waiting claims. */
 export class ByteAccount {
   bufferBytes = 0;
   /** How many of its claims have had to wait. */
@@ -91,13 +107,13 @@ export class ByteAccount {
   readonly #claims = new Set<Claim>();
   #isClosed = false;
 
-  /** `onEvicted` must end the connection. The account is closed by then. */
+  /** `onEvicted` must close the connection. The account is already closed when it is called. */
   constructor(
     private readonly budget: ByteBudget,
     private readonly onEvicted: (why: string) => void,
   ) {}
 
-  /** Whether work on `bytes` may start now. Unless they are few, it passes none that waits. */
+  /** Whether work of this size may start now. Only small work may overtake waiting work. */
   hasRoomFor(bytes: number): boolean {
     return (
       this.#areFew(bytes) || (this.#claims.size === 0 && this.#isWithinShare && this.budget.hasRoom)
@@ -105,15 +121,19 @@ export class ByteAccount {
   }
 
   /**
-   * Whether an answer of unforeseen size may be kept. If not, its read should wait for room and be
-   * repeated. That costs a second read, so the connection may exceed its share several times first.
+   * Whether a response whose size was not known in advance may be kept. If not, the read should
+   * wait for capacity and be repeated. That costs a second read, so the connection may first exceed
+   * its share several times over.
    */
   canKeep(bytes: number): boolean {
     const { isCrowded, limits } = this.budget;
     return this.hasRoomFor(bytes) || (!isCrowded && this.bufferBytes < 4 * limits.connectionBytes);
   }
 
-  /** Calls `claim` in its turn. Never, if it is withdrawn or the account is closed before. */
+  /**
+   * Queues `claim` until there is capacity. It is never called if it is withdrawn or the account is
+   * closed first.
+   */
   wait(claim: Claim): void {
     if (this.#isClosed) return;
     this.waits++;
@@ -126,7 +146,10 @@ export class ByteAccount {
     this.#claims.delete(claim);
   }
 
-  /** Runs `work` in its turn, and holds `bytes` until it ends. An aborted one runs at once, to fail. */
+  /**
+   * Waits for capacity, then runs `work` and holds `bytes` until it ends. Aborted work runs
+   * immediately, so that it can fail.
+   */
   async during<T>(bytes: number, signal: CallSignal, work: () => Promise<T>): Promise<T> {
     if (signal.aborted || this.hasRoomFor(bytes)) this.take(bytes);
     else {
@@ -143,7 +166,10 @@ export class ByteAccount {
     return work().finally(() => this.take(-bytes));
   }
 
-  /** Runs `read`, whose size shows only in its result. If that has no room, it runs again in its turn. */
+  /**
+   * Runs a read whose size is known only from its result. If the result does not fit, waits for
+   * capacity and reads again.
+   */
   read<T>(signal: CallSignal, read: () => Promise<T>, sizeOf: (result: T) => number): Promise<T> {
     return read().then((result) => {
       const bytes = sizeOf(result);
@@ -151,21 +177,21 @@ export class ByteAccount {
     });
   }
 
-  /** Counts bytes of work, whether they fit or not. A negative number gives them back. */
+  /** Adds work bytes, whether or not they fit. A negative number releases them. */
   take(bytes: number): void {
     if (this.#isClosed || bytes === 0) return;
     this.#workBytes += bytes;
     this.budget.changed(this, bytes, 0);
   }
 
-  /** As {@link take}, for bytes in buffers. This may evict any account, also this one. */
+  /** Like {@link charge}, but for buffer bytes. This may evict any account, including this one. */
   buffer(bytes: number): void {
     if (this.#isClosed || bytes === 0) return;
     this.bufferBytes += bytes;
     this.budget.changed(this, 0, bytes);
   }
 
-  /** Gives back all bytes, and drops the claims. Later calls do nothing. */
+  /** Releases all bytes and drops the waiting claims. Later calls do nothing. */
   close(): void {
     const [workBytes, bufferBytes] = [this.#workBytes, this.bufferBytes];
     this.#isClosed = true;
@@ -174,7 +200,10 @@ export class ByteAccount {
     this.budget.changed(this, -workBytes, -bufferBytes);
   }
 
-  /** Only for {@link ByteBudget}, as are the next two. */
+  /**
+   * Whether a claim waits only for the shared budget. Only {@link ByteBudget} uses this,
+   * `startNext` and `evict`.
+   */
   get isReady(): boolean {
     return this.#claims.size > 0 && this.#isWithinShare;
   }

@@ -1,25 +1,30 @@
+// Small helpers for converting and copying byte arrays.
+
 export const NO_BYTES = new Uint8Array(0);
 
-/** The bytes as a Buffer, for reading only: it may be a view or a copy. */
+/** Returns the bytes as a Buffer. Treat it as read-only, because it may be a view or a copy. */
 export function bufferOf(bytes: Uint8Array): Buffer {
   if (bytes instanceof Buffer) return bytes;
-  // V8 keeps up to 64 bytes in its heap. Asking for their `buffer` costs more than a copy.
-  // Bytes with an offset are a view of a buffer already.
+  // V8 stores arrays of up to 64 bytes on its heap, and accessing their `buffer` costs more than a
+  // copy. An array with an offset is already a view of a buffer.
   if (bytes.length <= 64 && !bytes.byteOffset) return Buffer.from(bytes);
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
-/** A copy of a view, so that the buffer behind it can be freed. */
+/** Copies a view, so that the buffer behind it can be freed. */
 export function copyOf(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes);
 }
 
-/** One character for each byte. Different keys give different strings, so a Map can hold them. */
+/**
+ * Converts each byte to one character. Different keys give different strings, which can be Map
+ * keys.
+ */
 export function latin1Of(bytes: Uint8Array): string {
   return bufferOf(bytes).toString('latin1');
 }
 
-/** A whole number in six bytes, the highest first. */
+/** Encodes an unsigned integer as six big-endian bytes. */
 export function encodeUint48(value: number): Buffer {
   const bytes = Buffer.allocUnsafe(6);
   bytes.writeUIntBE(value, 0, 6);

@@ -1,4 +1,4 @@
-/** What a call needs of an AbortSignal. */
+/** The subset of AbortSignal that is needed to cancel a call. */
 export interface CallSignal {
   readonly aborted: boolean;
   readonly reason: unknown;
@@ -7,8 +7,8 @@ export interface CallSignal {
 }
 
 /**
- * An AbortController and its signal in one, for calls that come by the thousand. In Node.js 20,
- * making a real signal and listening to it is a large part of what a page of a watch costs.
+ * A lightweight AbortController and signal in one object, for high-volume calls. In Node.js 20,
+ * creating and listening to a real signal is a large part of the cost of serving a watch page.
  */
 export class Cancellation implements CallSignal {
   aborted = false;

@@ -1,3 +1,5 @@
+// The error codes and the `KvError` class, which nodes, the SDK and kvctl share.
+
 import type { Receipt } from './quorums/receipt.js';
 import { isError, recognizeInAllCopies } from './realms.js';
 import type { Version } from './records/version.js';
@@ -188,7 +190,10 @@ export class KvError extends Error {
 
 recognizeInAllCopies(KvError, 'KvError');
 
-/** Bad input was refused, and nothing was changed. The message names the field and its bound. */
+/**
+ * Creates the error for invalid input, which changes nothing. The message starts with the field's
+ * name.
+ */
 export function invalidArgument(field: string, problem: string): KvError {
   return new KvError('INVALID_ARGUMENT', `${field}: ${problem}`);
 }
@@ -199,7 +204,10 @@ export function messageOf(thrown: unknown): string {
 
 export const PROXY_ADVICE = 'Check the endpoint, and the routes and access rules of the proxy.';
 
-/** Whether a link that has ended with this code was refused, by a node or a proxy before it. */
+/**
+ * Whether a connection that ended with this code was rejected by the node, or by a proxy in front
+ * of it.
+ */
 export function refusesLink(code: ErrorCode): boolean {
   return code === 'UNAUTHENTICATED' || code === 'FORBIDDEN' || code === 'NOT_SUPPORTED';
 }

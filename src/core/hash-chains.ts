@@ -7,11 +7,13 @@ export interface Chained<Entry> {
 }
 
 /**
- * A hash table for entries that come and go with every request.
+ * An intrusive hash table with separate chaining, for entries that are added and removed with every
+ * request, such as the coordinator's per-key latches. Callers look up a key by walking
+ * `chain(hash)`.
  *
- * A Map would be slow here. V8 replaces the table of a Map every few hundred entries. Once the Map
- * is in the old generation, each discarded table keeps its entries from being collected early
- * (wire/channel/calls-by-id.ts).
+ * A Map would be slow here. V8 replaces a Map's backing table every few hundred entries. Once the
+ * Map is in the old generation, each discarded table keeps its entries from being collected early
+ * (see wire/channel/calls-by-id.ts).
  */
 export class HashChains<Entry extends Chained<Entry>> {
   #chains: (Entry | undefined)[] = emptyChains<Entry>(FIRST_CHAINS);

@@ -1,20 +1,22 @@
+// The Merkle trees that replicas compare during anti-entropy to find the keys on which they differ.
+
 import { writeHash64 } from './records/hash.js';
 import { hasPartition, type PartitionSet } from './cluster/partition-set.js';
 import { PARTITIONS } from './cluster/placement.js';
 import { DIGEST_BYTES } from './records/record.js';
 import { readI32, writeU32 } from './records/version.js';
 
-/** The number of leaves of a tree. */
+/** The number of leaves in a tree. A leaf is called a segment, and covers a range of key hashes. */
 export const SEGMENTS = 2_048;
 /** The number of inner nodes between the leaves and the root. */
 export const GROUPS = 128;
 export const SEGMENTS_PER_GROUP = SEGMENTS / GROUPS;
 /** The size of a digest on the wire. */
 export const TREE_DIGEST_BYTES = DIGEST_BYTES;
-/** Half a digest. It is enough for a first comparison. */
+/** Half of a digest, which is enough for a first comparison. */
 const NARROW_DIGEST_BYTES = 4;
 
-/** The size of a digest on the wire: whole if `wide`, otherwise half. */
+/** Returns the size of a digest on the wire: the full size if `wide`, and otherwise half. */
 export function digestBytes(wide: boolean): number {
   return wide ? TREE_DIGEST_BYTES : NARROW_DIGEST_BYTES;
 }
@@ -24,6 +26,7 @@ export function segmentOf(keyHash: number): number {
   return (keyHash >>> 13) & (SEGMENTS - 1);
 }
 
+// The node indexes at which the groups and the segments start. The root is node 0.
 const FIRST_GROUP = 1;
 const FIRST_SEGMENT = FIRST_GROUP + GROUPS;
 
@@ -49,17 +52,20 @@ export class HashTree {
     return this.#words.byteLength;
   }
 
-  /** Adds a record or its header, or removes it: XOR is its own inverse. */
+  /**
+   * Adds or removes a record, which is the same operation with XOR. Only the digest in the first 8
+   * bytes is read, so a header is enough.
+   */
   toggle(segment: number, record: Uint8Array): void {
     this.#toggle(segment, readI32(record, 0), readI32(record, 4));
   }
 
-  /** Replaces a record or its header by another of the same segment. */
+  /** Replaces a record with another in the same segment. Takes records or headers. */
   exchange(segment: number, out: Uint8Array, put: Uint8Array): void {
     this.#toggle(segment, readI32(out, 0) ^ readI32(put, 0), readI32(out, 4) ^ readI32(put, 4));
   }
 
-  /** Sets the digest of a segment to the one at offset `at` of `digests`. */
+  /** Sets the digest of a segment to the one at `offset` in `digests`. */
   readSegment(segment: number, digests: Uint8Array, at: number): void {
     this.#setSegment(segment, readI32(digests, at), readI32(digests, at + 4));
   }
@@ -82,6 +88,7 @@ export class HashTree {
     return this.#words[word] === 0 && this.#words[word + 1] === 0;
   }
 
+  /** Writes the root's digest to `out`. The next two methods do so for a group and a segment. */
   writeWhole(out: Uint8Array, at: number): void {
     this.#write(0, out, at);
   }
@@ -133,9 +140,8 @@ export class HashTree {
 }
 
 /**
- * Combines the digests of a set of partitions, given in order, into one. The number of each
- * partition is hashed as well. Otherwise two partitions that have exchanged their contents would
- * go unnoticed.
+ * Combines the digests of a set of partitions, given in order, into one. Each partition's number is
+ * hashed as well. Otherwise, two partitions with swapped contents would go unnoticed.
  */
 export function combineDigests(partitions: PartitionSet, digests: Uint8Array): Uint8Array {
   const numbered = new Uint8Array((1 + TREE_DIGEST_BYTES) * (digests.length / TREE_DIGEST_BYTES));

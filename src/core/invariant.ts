@@ -1,11 +1,10 @@
 import { KvError } from './errors.js';
 
 /**
- * Checks an assumption that the compiler cannot prove. If it is false, the code has a defect, and
- * would store or answer something wrong. So the request fails with INTERNAL before that happens.
- * `broken` tells people what is wrong.
+ * Asserts an assumption that the compiler cannot prove. If it is false, the code has a bug and
+ * would store or return something wrong, so the request fails with INTERNAL before that happens.
  *
- * Use this only where a defect would go unnoticed. Code that throws by itself needs no check.
+ * Use this only where a bug would go unnoticed. Code that would throw anyway needs no check.
  */
 export function invariant(holds: boolean, broken: string): asserts holds {
   if (!holds) throw new KvError('INTERNAL', broken);

@@ -13,18 +13,18 @@ export const DEFAULT_LIMITS: Limits = {
   maxFrameBytes: 4_194_304,
 };
 
-/** No cluster can be set to take larger values. */
+/** The highest value size limit that a cluster can be configured with. */
 export const MAX_VALUE_BYTES = 2_097_152;
 
 /**
- * Frames are cut at this size, so that no call waits long behind others. Only a single large
- * record makes a frame larger.
+ * A frame (one message of batched calls) is closed at this size, so that no call waits long behind
+ * others. Only a single large record makes a frame larger.
  */
 export const FRAME_CUT_BYTES = 256 * 1024;
 
 /**
- * How far the stamp of a client may be from the clock of its coordinator, and the clock of a node
- * from the median of its peers.
+ * How far a client's timestamp may be from its coordinator's clock, and a node's clock from the
+ * median of its peers.
  */
 export const DEFAULT_MAX_DRIFT_MS = 500;
 
@@ -34,15 +34,18 @@ export const REPLICA_DRIFT_FACTOR = 3;
 export const DEFAULT_TIMEOUT_MS = 5_000;
 
 /**
- * How long a stamped record may be retried, counted from its stamp.
+ * How long a write may be retried, counted from its timestamp.
  *
- * Suppose that a write is retried after the tombstone that replaced it was dropped. The retry
- * would look new, and would undo the delete. So coordinators refuse stamps that are older than
- * this, and horizons stay further behind the clock.
+ * If a write were retried after the tombstone that replaced it was garbage collected, the retry
+ * would look new and undo the delete. So coordinators reject older timestamps, and tombstone GC
+ * stays further behind the clock than this.
  */
 export const MAX_RETRY_AGE_MS = 60_000;
 
-/** At most {@link MAX_RETRY_AGE_MS}, or a stamp could get too old during its own request. */
+/**
+ * Must not exceed {@link MAX_RETRY_AGE_MS}, or a timestamp could become too old during its own
+ * request.
+ */
 export const MAX_TIMEOUT_MS = 60_000;
 export const MAX_SCAN_LIMIT = 10_000;
 

@@ -1,7 +1,11 @@
-// `instanceof` fails for a value of another realm, as under jest or jsdom, and for a class of another
-// copy of this package, as in the two routers of Next.js. What comes from users is tested by these.
+// Type checks for values that come from users. `instanceof` fails for a value from another
+// JavaScript realm (global object), as under jest or jsdom, and for a class from another copy of
+// this package, as in the two routers of Next.js. These functions work in both cases.
 
-/** The built-in type of a value of any realm, such as `Set`. `Object` for most other objects. */
+/**
+ * Returns the built-in type name of a value from any realm, such as `Set`. It is `Object` for most
+ * other objects.
+ */
 export function tagOf(value: unknown): string {
   return Object.prototype.toString.call(value).slice('[object '.length, -1);
 }
@@ -16,7 +20,10 @@ export function isError(value: unknown): value is Error {
   return value instanceof Error || tagOf(value) === 'Error';
 }
 
-/** Makes `instanceof type` true for instances from all copies. Subclasses are not affected. */
+/**
+ * Makes `instanceof type` true for instances from all copies of this package. Subclasses are not
+ * affected.
+ */
 export function recognizeInAllCopies(type: { readonly prototype: object }, name: string): void {
   const mark = Symbol.for(`quorate.${name}`);
   Object.defineProperty(type.prototype, mark, { value: true });
@@ -30,7 +37,10 @@ export function recognizeInAllCopies(type: { readonly prototype: object }, name:
   });
 }
 
-/** What the first copy has given under this name. All releases must agree on its shape. */
+/**
+ * Returns a global value that all copies of this package share. The first copy to call this
+ * supplies it, so all releases must agree on its shape.
+ */
 export function sharedByAllCopies<T>(name: string, own: T): T {
   const key = Symbol.for(`quorate.${name}`);
   if (!(key in globalThis)) Reflect.defineProperty(globalThis, key, { value: own });

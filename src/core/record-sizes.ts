@@ -1,10 +1,15 @@
-/** What a node knows of the size of its records before it reads them. All sizes are in bytes. */
+/**
+ * What a node knows about the sizes of its records before it reads them, so that it can budget
+ * memory for a read in advance. All sizes are in bytes.
+ */
 export interface RecordSizes {
-  /** The largest record that the node has seen, with its key. */
+  /** The size of the largest record that the node has seen, including its key. */
   readonly largest: number;
-  /** The size of the key's record. 0 if that is not known, or at most `SMALL_BYTES`. */
+  /**
+   * Returns the size of the key's record, or 0 if it is unknown or at most `SMALL_BYTES` (1 KiB).
+   */
   sizeOf(key: Uint8Array): number;
 }
 
-/** For parts that are made without a replica, as in tests. */
+/** The default for components that are created without a replica, as in tests. */
 export const NO_SIZES: RecordSizes = { largest: 0, sizeOf: () => 0 };

@@ -1,6 +1,9 @@
 import { setMaxListeners } from 'node:events';
 
-/** Turns off the warning about a leak that Node.js prints when a signal has over ten listeners. */
+/**
+ * Turns off the leak warning that Node.js prints when a signal has more than ten listeners. Use it
+ * for an AbortSignal that many concurrent tasks share.
+ */
 export function allowManyListeners(signal: AbortSignal): void {
   try {
     setMaxListeners(0, signal);

@@ -1,36 +1,46 @@
+// A node's security audit log: who connected, who was refused or denied access, and what operators
+// did. The events are written to the node's ordinary log.
+
 import type { Principal } from '../core/access/caller.js';
 import type { Log } from './ports/log.js';
 import type { CancelTimer, Timers } from './ports/timers.js';
 
-/** Repeats of an event within this time are counted, and logged as one line at its end. */
+/** Repeats of an event within this window are counted, and logged as one line when it ends. */
 const REPEAT_MS = 10_000;
-/** How many different events are counted at a time. Further ones are counted by their kind. */
+/**
+ * The maximum number of distinct events that are tracked. Further events are counted only by kind.
+ */
 const MAX_COUNTED = 2_048;
 const MAX_KEY_BYTES = 128;
+/** How many leading digits of a certificate's serial number are logged. */
 const SERIAL_DIGITS = 8;
 
 export interface AuditEvent {
+  /** The kind of event. `refused` rejects a caller, whereas `denied` rejects one of its calls. */
   readonly audit: 'connected' | 'refused' | 'denied' | 'admin' | 'identity';
   /** What happened, and why. It must contain no key, no value and no PEM text. */
   readonly message: string;
+  /** The caller's role and name, from its certificate. Undefined if it is unauthenticated. */
   readonly principal?: Principal | undefined;
   /** The remote `ADDRESS:PORT`. */
   readonly from?: string;
+  /** The name of the call that the client made. */
   readonly call?: string;
-  /** Only for a call that was denied. */
+  /** The key that the call tried to access. It is set only if the call was denied. */
   readonly key?: Uint8Array | undefined;
 }
 
+/** The repeats of one event in the current window. */
 interface Repeats {
   times: number;
-  /** The line of the first repeat. */
+  /** The log line of the first repeat, or undefined if there has been no repeat. */
   line: { readonly fields: object; readonly message: string } | undefined;
   readonly cancel: CancelTimer;
 }
 
 /**
- * Logs who connected, who was turned away, and what operators did. A client must not be able to
- * fill the disk, so repeats are only counted. The sum of `times` is the number of events.
+ * Writes audit events to the log. A client must not be able to fill the disk, so repeated events
+ * are counted and summarized. Summing the `times` field of all lines gives the number of events.
  */
 export class AuditLog {
   readonly #recent = new Map<string, Repeats>();
@@ -43,15 +53,17 @@ export class AuditLog {
 
   record(event: AuditEvent): void {
     const { audit, message } = event;
-    // Each action of an operator has its own line, so that none can hide behind another.
+    // Operator and identity events are never merged, so that one cannot hide another.
     if (audit === 'admin' || audit === 'identity' || this.#stopped) {
       this.#write(fieldsOf(event), 1, message);
       return;
     }
     let id = sameness(event);
-    // Strangers can take only half of the places, so that their flood hides no identity.
+    // Unauthenticated and refused clients may use only half of the table, so that a flood of them
+    // cannot hide the events of authenticated clients.
     const places =
       event.principal === undefined || audit === 'refused' ? MAX_COUNTED / 2 : MAX_COUNTED;
+    // When the table is full, new events share one entry per kind.
     if (this.#recent.size >= places && !this.#recent.has(id)) id = audit;
     const repeats = this.#recent.get(id);
     if (repeats === undefined) {
@@ -67,12 +79,15 @@ export class AuditLog {
         : { fields: fieldsOf(event), message };
   }
 
-  /** Logs the repeats that are still being counted. */
+  /** Logs the pending repeat counts. Later events are logged individually. */
   stop(): void {
     this.#stopped = true;
     for (const id of this.#recent.keys()) this.#flush(id);
   }
 
+  /**
+   * Logs an event's repeats. Stops tracking the event if it had none, or if the log has stopped.
+   */
   #flush(id: string): void {
     const repeats = this.#recent.get(id) as Repeats;
     const { line, times } = repeats;
@@ -90,7 +105,10 @@ export class AuditLog {
   }
 }
 
-/** Keys and ports are left out: a client could choose a new one for each attempt. */
+/**
+ * Builds the id that repeats of an event share. It omits the key and the port, because a client
+ * could choose new ones for each attempt.
+ */
 function sameness({ audit, principal, call = '', from = '' }: AuditEvent): string {
   const address = audit === 'refused' ? from.replace(/:\d+$/, '') : '';
   return `${audit} ${principal?.role}/${principal?.name} ${call} ${address}`;

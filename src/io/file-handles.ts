@@ -1,3 +1,6 @@
+// Detects that the process has run out of file handles (file descriptors), and explains the problem
+// to the operator.
+
 import { closeSync, openSync } from 'node:fs';
 import { devNull } from 'node:os';
 import type { Log } from './ports/log.js';
@@ -8,7 +11,7 @@ const CHECK_INTERVAL_MS = 1_000;
 export const HANDLES_ADVICE =
   'Raise the limit before it starts: `ulimit -n 65536`, or LimitNOFILE=65536 in its systemd unit.';
 
-/** With a lower limit, the process may fail to load its own modules. */
+/** With a file handle limit below this, the process may fail to load its own modules. */
 const ENOUGH_TO_LOAD = 256;
 
 /** Whether an error means that the process or the system has run out of file handles. */
@@ -19,14 +22,16 @@ export function isOutOfHandles(error: unknown): boolean {
   return code === 'EMFILE' || code === 'ENFILE';
 }
 
-/** A sentence for people, with the limit of this process. */
+/** Returns a human-readable description of the problem, including the limit of this process. */
 export function describeHandles(): string {
   const limit = limitOfHandles();
   const named = limit === undefined ? '' : `: the limit of this process is ${limit}`;
   return `too many files and connections are open${named}`;
 }
 
-/** The limit of this process; undefined if the system does not tell. Opens no file itself. */
+/**
+ * Returns the open file limit, or undefined if it is unknown or unlimited. Needs no file handle.
+ */
 function limitOfHandles(): number | undefined {
   const { userLimits } = process.report.getReport() as unknown as {
     readonly userLimits?: { readonly open_files?: { readonly soft: number | 'unlimited' } };
@@ -36,9 +41,9 @@ function limitOfHandles(): number | undefined {
 }
 
 /**
- * Logs when the process runs out of file handles, and when it has some again. Node.js does not
- * report this: it closes new connections without an error. Returns a function that stops the
- * check.
+ * Logs when the process runs out of file handles, and when it recovers. This has to poll, because
+ * Node.js reports no error in that state: it silently closes new connections. Returns a function
+ * that stops the polling.
  */
 export function watchFileHandles(timers: Timers, log: Log): () => void {
   let isExhausted = false;

@@ -1,3 +1,5 @@
+// A minimal HTTP client, with which a node posts trace spans to an OpenTelemetry collector.
+
 import { request as requestHttp, type IncomingMessage } from 'node:http';
 import { request as requestHttps } from 'node:https';
 import type { SecureContextOptions } from 'node:tls';
@@ -8,20 +10,25 @@ const MAX_ANSWER_BYTES = 64 * 1024;
 
 export interface PostTarget {
   readonly url: URL;
-  /** May hold secrets. */
+  /** These may contain secrets. */
   readonly headers: Readonly<Record<string, string>>;
+  /** Whether to compress the request body with gzip. */
   readonly isGzip: boolean;
   readonly tls: SecureContextOptions;
 }
 
 export interface PostAnswer {
   readonly status: number;
+  /** The value of the Retry-After header. */
   readonly retryAfter: string | undefined;
-  /** Cut off if it is long, or if the connection ends early. */
+  /** The body is truncated if it is too long, or if the connection closes early. */
   readonly body: Buffer;
 }
 
-/** Posts once, and follows no redirect. Unlike `fetch`, this can use its own certificates. */
+/**
+ * Sends one POST request, without retries or redirects. Unlike `fetch`, it accepts custom TLS
+ * certificates.
+ */
 export async function httpPost(
   { url, headers: given, isGzip, tls }: PostTarget,
   plain: Uint8Array,

@@ -1,4 +1,8 @@
-/** The names of log lines (cluster/docs/log-events.md). Operators filter by them, so none is renamed. */
+/**
+ * The event names that a node puts in its log lines, grouped by subject. A full name joins the two
+ * parts with a dot, as in disk.full. cluster/docs/log-events.md explains each event. Operators
+ * filter by these names, so they must never change.
+ */
 interface Events {
   access: 'changed' | 'invalid';
   channel: 'refused';

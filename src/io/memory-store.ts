@@ -12,7 +12,10 @@ import {
   type StoreView,
 } from './ports/store.js';
 
-/** A simulated disk in memory. Committed data is still there when the store is opened again. */
+/**
+ * Creates an opener for an in-memory store, which replaces LevelDB in tests and in the in-process
+ * test cluster. Like data on a disk, committed data is still there when the store is reopened.
+ */
 export function memoryStoreOpener(): StoreOpener {
   let entries = new SortedEntries();
   let open = false;
@@ -39,7 +42,9 @@ export function memoryStoreOpener(): StoreOpener {
   };
 }
 
-/** A sorted array. If a snapshot was taken, the next change copies the array first. */
+/**
+ * A sorted array of entries. Snapshots are copy-on-write: the next change copies the array first.
+ */
 class SortedEntries {
   #entries: StoreEntry[] = [];
   #shared = false;

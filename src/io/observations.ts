@@ -1,24 +1,42 @@
-/** Is told how a replica uses its disk. One group commit runs at a time. */
+// Types and messages with which a replica reports on its work and state. They are in io/ so that
+// both the layers that produce them and those that display them can import them.
+
+/**
+ * Receives a replica's disk activity, for metrics. A group commit stores a batch of writes with one
+ * disk sync. Only one runs at a time, and it reports its phases in the order below.
+ */
 export interface DiskMeter {
-  /** Work waits for the next group commit. */
+  /** Called when work is queued for the next group commit. */
   queued(): void;
+  /** Called when a group commit starts, with its number of writes. */
   began(writes: number): void;
+  /** Called when the commit has looked up the existing records of its keys. */
   lookedUp(): void;
-  /** Called before the writes are answered. */
+  /** Called when the commit ends, before the responses to its writes are sent. */
   ended(hasSynced: boolean): void;
+  /** Times a disk read, and returns its result. */
   read<T>(reading: Promise<T>): Promise<T>;
 }
 
-/** The reason of a `read-only` node that serves all but new data. */
+/**
+ * The status reason of a node that is `read-only` because of a full disk. It still serves reads and
+ * deletes.
+ */
 export const FULL_DISK = 'its disk is full but for a reserve; it takes deletes, and no new data';
 
-/** Ends the reason of a node that members refuse because a later folder has taken its name. */
+/**
+ * The advice that ends the status reason of a node which the members refuse, because a node with a
+ * newer data folder has taken its name.
+ */
 export const REFUSED_COPY =
   'This node is a copy, or has been replaced: stop it. If it is to replace the other one, start it with an empty folder';
 
 /** A damaged record whose loss an operator has accepted. */
 export interface GivenUpRecord {
   readonly key: Uint8Array;
-  /** Whether this or another replica had an intact record to put in its place. If not, the key is absent. */
+  /**
+   * Whether an intact record from this or another replica replaced it. If not, the key is now
+   * absent.
+   */
   readonly copied: boolean;
 }

@@ -1,3 +1,6 @@
+// Measures the disk, memory, CPU and file handles that this process uses, for a node's status and
+// metrics.
+
 import { readFileSync } from 'node:fs';
 import { readdir, statfs } from 'node:fs/promises';
 import { totalmem } from 'node:os';
@@ -5,10 +8,15 @@ import { performance } from 'node:perf_hooks';
 import { getHeapStatistics } from 'node:v8';
 
 const readMaxFiles = () => Number(/^Max open files\s+(\d+)/m.exec(procText('limits'))?.[1] ?? 0);
-/** The last limit that could be read: reading it takes a handle. */
+/**
+ * The last open file limit that could be read. It is cached because reading it needs a file handle.
+ */
 let maxFiles = readMaxFiles();
 
-/** What this process uses, and its limits. Never rejects. Open files are known only on Linux. */
+/**
+ * Returns this process's resource usage and limits. Never rejects. Open files are counted only on
+ * Linux.
+ */
 export async function readResources(dataFolder: string) {
   maxFiles = readMaxFiles() || maxFiles;
   const [disk, openFiles] = await Promise.all([
@@ -35,7 +43,7 @@ export async function readResources(dataFolder: string) {
   };
 }
 
-/** The memory of the container, or else of the machine. */
+/** Returns the container's memory limit, or the machine's total memory if that is lower. */
 export function memoryLimitBytes(): number {
   return Math.min(process.constrainedMemory() || Infinity, totalmem());
 }
@@ -44,27 +52,30 @@ function residentBytes(): number {
   try {
     return process.memoryUsage.rss();
   } catch {
-    // Node.js opens a file for this, and the process may have no handle left.
+    // Node.js opens a file for this, which fails if the process has run out of file handles.
     return 0;
   }
 }
 
 /**
- * The anonymous resident memory of this process in bytes. LevelDB maps its tables into memory. The
- * system can drop those pages at any time, so they are not counted. Where the system does not tell
- * them apart, this is all resident memory.
+ * Returns the anonymous resident memory of this process in bytes. This excludes LevelDB's
+ * memory-mapped tables, whose pages the system can drop at any time. If the system does not report
+ * it separately, this returns all resident memory.
  */
 export function anonymousMemoryBytes(): number {
   const match = /^RssAnon:\s+(\d+) kB$/m.exec(procText('status'));
   return match === null ? residentBytes() : Number(match[1]) * 1024;
 }
 
-/** Files in /proc wait for no disk, and the thread pool would cost more than the read. */
+/**
+ * Reads a file in /proc/self, or returns '' on failure. It is synchronous because /proc needs no
+ * disk access, and the thread pool would cost more than the read.
+ */
 function procText(name: string): string {
   try {
     return readFileSync(`/proc/self/${name}`, 'utf8');
   } catch {
-    // The system is not Linux, or the process has no handle left.
+    // The system is not Linux, or the process has run out of file handles.
     return '';
   }
 }

@@ -1,11 +1,13 @@
+// File system helpers for code that must make its changes to a data folder durable.
+
 import { open, type FileHandle } from 'node:fs/promises';
 
-/** How Windows and some network file systems say that they cannot sync a folder. */
+/** The error codes with which Windows and some network file systems refuse to sync a folder. */
 const CANNOT = new Set(['EPERM', 'EISDIR', 'EINVAL', 'ENOTSUP']);
 
 /**
- * Syncs a folder, where the system can. Only then do files that were created or renamed in it
- * survive a power failure.
+ * Calls fsync on a folder, if the system supports that. Until then, files that were created or
+ * renamed in the folder may not survive a power failure.
  */
 export async function syncFolder(folder: string): Promise<void> {
   try {
@@ -15,6 +17,7 @@ export async function syncFolder(folder: string): Promise<void> {
   }
 }
 
+/** Opens a file, passes it to `use`, and closes it afterward. */
 export async function withFile<T>(
   path: string,
   flags: string,

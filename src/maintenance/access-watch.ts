@@ -1,3 +1,7 @@
+// Keeps a node's authorization rules current. The cluster stores its custom roles and revocations
+// under a single key, the access record. Each node polls that key, enforces the newest valid
+// version, and saves a copy in its data folder.
+
 import {
   ACCESS_KEY,
   decodeAccessIfValid,
@@ -17,23 +21,28 @@ import { untilAborted, Loop } from './loop.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 
 const READ_EVERY_MS = 1_000;
-/** The pause after a start and after a failed read, when a revocation may have been missed. */
+/**
+ * The shorter poll interval after startup or a failed read, when a revocation may have been missed.
+ */
 const READ_AGAIN_MS = 100;
 const READ_TIMEOUT_MS = 2_000;
 
 export interface AccessWatchOptions extends Pick<SystemPorts, 'timers' | 'log'> {
   /** Reads the access record at QUORUM. */
   readonly read: () => Promise<NodeAnswer>;
-  /** What `save` was given last, if the data folder still has it. */
+  /** The bytes that were last passed to `save`, if the data folder still has them. */
   readonly saved: Uint8Array | undefined;
   /** Resolves when the bytes are synced to the data folder. */
   readonly save: (bytes: Uint8Array) => Promise<unknown>;
-  /** The incarnation stays the same object until the node finds that it has lost data. */
+  /**
+   * The node's incarnation, an id that changes when it loses data. It is the same object until
+   * then.
+   */
   readonly replica: { readonly incarnation: Uint8Array };
   readonly revocations: Revocations;
 }
 
-/** Makes the watch of a node, with the rules that its data folder has. */
+/** Creates a node's access watch, starting from the rules that are saved in its data folder. */
 export async function openAccessWatch(
   replica: LocalReplica,
   revocations: Revocations,
@@ -51,17 +60,18 @@ export async function openAccessWatch(
   });
 }
 
-/** The entry `access` of the data folder, as JSON. */
+/** The JSON that is stored in the data folder's `access` metadata entry. */
 interface Saved {
-  /** The incarnation in which the node has read the record, in hexadecimal. */
+  /** The incarnation in which the node read the record, in hexadecimal. */
   readonly readIn: string;
   readonly version: string;
   readonly record: string;
 }
 
 /**
- * An access record that is lost would let revoked names in. So for its key, this returns the copy
- * that the node has saved, if that is newer than `record`. Otherwise it returns `record`.
+ * Returns the node's saved copy of the access record if `key` is the access key and that copy is
+ * newer than `record`. Otherwise returns `record`. Record repair uses this because losing the
+ * access record would readmit revoked identities.
  */
 export async function orSavedAccess(
   replica: LocalReplica,
@@ -80,20 +90,22 @@ export async function orSavedAccess(
 }
 
 /**
- * Keeps the newest valid access record in force on this node, and a copy of it in the data folder.
+ * Enforces the newest valid access record on this node, and keeps a copy of it in the data folder.
  *
- * A record that is absent, invalid or older never replaces it. So without a quorum the last rules
- * hold, also after a restart. But a node that is new or has lost data would let revoked names in.
- * It has no roles until it has read the record in its present incarnation.
+ * A missing, invalid or older record never replaces the current one, so the last known rules still
+ * apply without a quorum, even after a restart. A node that is new or has lost data could admit
+ * revoked identities, so it has no roles until it has read the record in its current incarnation.
  */
 export class AccessWatch extends Loop<AccessWatchOptions> {
   protected readonly name = 'reading the access record';
   #record = EMPTY_ACCESS;
   #roles = rolesOf(EMPTY_ACCESS.roles);
-  /** The version of the record in force; empty if there is none. Versions sort as text. */
+  /** The version of the enforced record, or '' if there is none. Versions sort as strings. */
   version = '';
+  /** The incarnation in which the record was last read successfully. */
   #readIn: Uint8Array | undefined;
   #lastReadFailed = true;
+  /** The last version that was found invalid, so that it is logged only once. */
   #invalidVersion = '';
   #saved: Saved | undefined;
   #saving: Promise<void> | undefined;
@@ -103,12 +115,15 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
     if (options.saved !== undefined) this.#restore(options.saved);
   }
 
-  /** Undefined while the node does not know the rules. It is a new object after each change. */
+  /**
+   * The roles, or undefined while the node does not know the rules. Each change yields a new
+   * object.
+   */
   get roles(): Roles | undefined {
     return this.#readIn === this.options.replica.incarnation ? this.#roles : undefined;
   }
 
-  /** The version that would be in force after a crash. */
+  /** The version that would be enforced after a crash. */
   get savedVersion(): string {
     return this.#saved?.version ?? '';
   }
@@ -140,7 +155,7 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
       if (record !== undefined) this.#consider(record);
       this.#readIn = incarnation;
     }
-    // Not waited for: a disk that hangs or is full must not hold up the next revocation.
+    // The save is not awaited, because a hung or full disk must not delay the next revocation.
     this.#saving ??= this.#save().finally(() => (this.#saving = undefined));
   }
 
@@ -179,7 +194,7 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
       await this.options.save(Buffer.from(JSON.stringify(saved)));
       this.#saved = saved;
     } catch {
-      // The replica reports its failing disk, and the next look tries again.
+      // The replica reports its own disk failures, and the next poll retries the save.
     }
   }
 }

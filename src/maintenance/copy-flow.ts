@@ -1,3 +1,7 @@
+// Flow control for copying records between replicas, shared by hinted handoff and anti-entropy.
+// Each copy reads a record from one replica and applies it to another. The window is the number of
+// copies that may be in flight.
+
 import { NO_BYTES } from '../core/bytes.js';
 import { AimdWindow } from '../core/load/aimd-window.js';
 import { NO_HORIZON } from '../core/records/horizon.js';
@@ -16,25 +20,32 @@ import type { Pace } from './pace.js';
 
 const MIN_WINDOW = 16;
 /**
- * The most reads at once, because sizes are only estimated. A peer is sent more if that many of the
- * largest record so far would fit in memory.
+ * The limit on concurrent reads, which is needed because a record's size is only estimated until it
+ * is read. Reads from a peer may exceed it if that many of the largest record so far would fit in
+ * memory.
  */
 const MAX_READING = 128;
-/** Approximate bounds on the bytes in flight, near and at any distance. One record may be larger. */
+/**
+ * Approximate limits on the bytes in flight, for a nearby peer and at any latency. A single record
+ * may be larger.
+ */
 const MAX_BYTES = 2 * 1024 * 1024;
 const MAX_DISTANT_BYTES = 8 * 1024 * 1024;
-/** With each record, the estimated size shrinks by this factor, unless the record is larger. */
+/**
+ * The estimated record size decays by this factor with each record, unless that record is larger.
+ */
 const FORGETTING = 0.98;
 /**
- * Requests wait behind copies, so copies may queue for no longer than this. Two round trips do not
- * count as queueing: one is the distance, and a lost packet costs another.
+ * The longest that a copy may queue before the window shrinks, since requests wait behind copies.
+ * Two round trips do not count as queueing: one is network latency, and a lost packet costs
+ * another.
  */
 const MAX_QUEUED_MS = 100;
 const TIMEOUT_MS = 5_000;
-/** Reasons to refuse one record, which do not mean that the receiver is overloaded. */
+/** Errors that concern a single record, and do not mean that the receiver is overloaded. */
 const OF_THE_KEY: ReadonlySet<ErrorCode> = new Set<ErrorCode>(['REFUSED', 'RECORD_CORRUPT']);
 
-/** A key to be copied from one replica to another. `of` is for the caller's own use. */
+/** A key to copy from one replica to another. `context` is for the caller's own use. */
 export interface KeyToCopy<T> {
   readonly of: T;
   readonly key: Uint8Array;
@@ -43,7 +54,10 @@ export interface KeyToCopy<T> {
   readonly to: Peer;
 }
 
-/** `taken`: the receiver has the record or a newer one on disk. `absent`: the record is gone. */
+/**
+ * `taken` means that the receiver has the record or a newer one on disk. `absent` means that the
+ * source has no record.
+ */
 export type CopyEnd = 'taken' | 'absent' | ReplicaFailure;
 
 export interface CopyFlowOptions<T> {
@@ -52,7 +66,10 @@ export interface CopyFlowOptions<T> {
   /** This node's own replica. */
   readonly self: Peer;
   readonly placementVersion: () => number;
-  /** Maximum number of copies in flight to a near peer, and the same while the node serves requests. */
+  /**
+   * The maximum window for a nearby peer. `busyWindow` is the maximum while the node is serving
+   * requests.
+   */
   readonly maxWindow: number;
   readonly busyWindow: number;
   /** The next key to copy; undefined if there is none now. */
@@ -62,16 +79,17 @@ export interface CopyFlowOptions<T> {
 }
 
 /**
- * Copies records between replicas, many at once.
+ * Copies many records between replicas concurrently.
  *
- * A receiver that is slow, or has just come back, must not be overloaded. So the number of copies
- * in flight follows how it answers (core/load/aimd-window.ts), and grows with the distance. Each
- * record is read just before it is sent, so the newest one is copied. It carries the committed
- * horizon of the replica that it comes from.
+ * A receiver that is slow or has just restarted must not be overloaded, so the window adapts to its
+ * response times (core/load/aimd-window.ts), and grows with the round-trip time. Each record is
+ * read just before it is sent, so the newest version is copied. It is sent with its source's
+ * committed tombstone GC horizon.
  */
 export class CopyFlow<T> {
   readonly #window: AimdWindow;
   #reading = 0;
+  /** The number of reads in flight that go to the local replica. */
   #readingHere = 0;
   #sending = 0;
   #sendingBytes = 0;
@@ -89,7 +107,7 @@ export class CopyFlow<T> {
     return this.#underWay === 0 && !this.#isPaused;
   }
 
-  /** Forgets what was learnt about the speed of the receiver, because it has reconnected. */
+  /** Discards what was learned about the receiver's speed. Call it when the receiver reconnects. */
   reset(): void {
     this.#window.reset();
     this.options.pace.forgetDistance();
@@ -116,8 +134,8 @@ export class CopyFlow<T> {
   }
 
   /**
-   * Starts no new copies, and sends no records that are still being read. Records already sent may
-   * still be answered.
+   * Starts no new copies, and does not send records that are still being read. Responses to records
+   * that were already sent may still arrive.
    */
   stop(): void {
     this.#isStopped = true;
@@ -127,7 +145,7 @@ export class CopyFlow<T> {
     return this.options.placementVersion();
   }
 
-  /** Only for {@link Copy}. */
+  /** Called by {@link RecordCopy} when its read completes. */
   onRead(copy: Copy<T>, answer: ReadAnswer): void {
     this.#reading -= 1;
     if (copy.from === this.options.self) this.#readingHere -= 1;
@@ -145,7 +163,7 @@ export class CopyFlow<T> {
     this.pump();
   }
 
-  /** Only for {@link Copy}. */
+  /** Called by {@link RecordCopy} when the receiver responds. */
   onApplied(copy: Copy<T>, answer: ApplyAnswer): void {
     this.#sending -= 1;
     this.#sendingBytes -= copy.record.length;
@@ -164,6 +182,7 @@ export class CopyFlow<T> {
     return this.#reading + this.#sending;
   }
 
+  /** Returns whether the limits allow another copy. Starts a throttling pause if one is due. */
   #mayBegin(): boolean {
     if (this.#isStopped || this.#isPaused || this.#readingHere >= MAX_READING) return false;
     if (this.#reading >= Math.max(MAX_READING, MAX_DISTANT_BYTES / this.#largestBytes))
@@ -196,7 +215,7 @@ export class Copy<T> implements ReadCall, ApplyCall {
 
   constructor(
     private readonly flow: CopyFlow<T>,
-    /** What to return from `next` to try the copy again. */
+    /** The original request. Return it from `next` to retry the copy. */
     readonly again: KeyToCopy<T>,
     readonly begunAtMs: number,
   ) {
@@ -211,7 +230,10 @@ export class Copy<T> implements ReadCall, ApplyCall {
     return this.again.from;
   }
 
-  /** The replica that answered last. */
+  /**
+   * The replica that responded last: the source until a record has been read, and then the
+   * receiver.
+   */
   get answeredBy(): Peer {
     return this.record.length === 0 ? this.again.from : this.again.to;
   }

@@ -1,3 +1,7 @@
+// Finalizes an upgrade, which lets nodes use features that the previous release cannot read, and so
+// rules out a downgrade. It runs on `kvctl cluster finalize`, before a membership change that needs
+// a new feature, and automatically in a new cluster.
+
 import {
   formatFeaturesOf,
   mayFinalizeWithout,
@@ -15,9 +19,12 @@ import { untilAborted, Task } from './loop.js';
 import type { Parts } from './node-parts.js';
 
 const NEW_CLUSTER_TIMEOUT_MS = 5_000;
-/** A new cluster tries again after this long, or as soon as a member connects. */
+/** A new cluster retries after this long, or as soon as a member connects. */
 const PAUSE_MS = 250;
-/** How long a new cluster that serves waits for members that have never started, or do not act. */
+/**
+ * How long a new cluster that is serving waits for members that have never started, or for its
+ * first member to finalize.
+ */
 const MISSING_MS = 5_000;
 
 /** The features to finalize, and what the operator is told if that fails. */
@@ -45,19 +52,19 @@ interface FinalizerOptions extends Parts<'replica' | 'placement' | 'clock' | 'ti
 }
 
 /**
- * Makes an upgrade final.
+ * Runs the finalization protocol.
  *
- * It is not enough that all members run the new release now. One of them could be started with the
- * earlier release a moment later, and would misread what the others send it. So there are three
- * steps, and each begins only when every member has answered the one before:
+ * It is not enough that all members run the new release now. One of them could be restarted with
+ * the earlier release a moment later, and would misread what the others send it. There are
+ * therefore three steps, and each begins only when every member has responded to the previous one:
  *
- * 1. Each member says what it knows. If one lacks a feature, nothing changes.
- * 2. Each syncs the features to disk as `needs`. From then on the earlier release cannot open its
+ * 1. Each member reports the features that it supports. If one lacks a feature, nothing changes.
+ * 2. Each syncs the features to disk as `needs`. From then on, the earlier release cannot open its
  *    folder, and it refuses nodes of that release.
  * 3. Each syncs them as `final`, and may use them.
  *
- * The steps only add names. So they can be repeated after a failure, and by several nodes at once.
- * CockroachDB raises its cluster version in a similar way.
+ * The steps only add feature names, so they can be repeated after a failure, and by several nodes
+ * at once. CockroachDB raises its cluster version in a similar way.
  */
 export class Finalizer extends Task<FinalizerOptions> {
   readonly #upgrade: Goal = {
@@ -109,8 +116,8 @@ export class Finalizer extends Task<FinalizerOptions> {
   }
 
   /**
-   * Why the node must not report ready yet, if it belongs to a new cluster that is about to finalize
-   * itself. If a member failed before that, transactions would stay unavailable.
+   * Returns why the node must not report ready yet, if it belongs to a new cluster that is about to
+   * finalize itself. If a member failed before finalization, transactions would stay unavailable.
    */
   whyNotReady(): string | undefined {
     if (this.#hasEnded || !this.#isNewAndPending()) return undefined;
@@ -140,7 +147,10 @@ export class Finalizer extends Task<FinalizerOptions> {
     return [replica, ...others()].filter(({ connected }) => !connected).map(({ nodeId }) => nodeId);
   }
 
-  /** A member that has been met may have an earlier release, or data, so it is never left out. */
+  /**
+   * Whether finalization may skip these members. A member that has ever connected may have data or
+   * an earlier release, so it is never skipped.
+   */
   #mayLeaveOut(missing: readonly string[]): boolean {
     const { replica, placement } = this.options;
     return (
@@ -150,8 +160,9 @@ export class Finalizer extends Task<FinalizerOptions> {
   }
 
   /**
-   * Finalizes a new cluster, which has no release to go back to. Any other cluster waits for its
-   * operator. The first member that serves goes ahead, and the others step in if it does not.
+   * Finalizes a new cluster, which has no earlier release to go back to. Any other cluster waits
+   * for its operator. The first member that serves does this, and the others take over if it does
+   * not.
    */
   async #finalizeIfNew(): Promise<void> {
     const { replica, others, placement, clock } = this.options;
@@ -203,13 +214,14 @@ export class Finalizer extends Task<FinalizerOptions> {
     return [replica, ...others().filter(({ nodeId }) => !dead.includes(nodeId))];
   }
 
+  /** Runs step 1. Rejects unless every member supports the goal's features. */
   async #check(
     goal: Goal,
     members: readonly Peer[],
     deadlineMs: number,
   ): Promise<RpcReply<'finalize'>[]> {
     const { features } = this.options.replica;
-    // Release 0.1.0 cannot answer the request, but its introduction has shown what it knows.
+    // Release 0.1.0 cannot respond to this request, but its handshake has listed its features.
     const connected = members.filter((member) => member.connected);
     this.#requireKnown(goal, connected, ({ nodeId }) => features.knownBy(nodeId));
     const replies = await this.#askAll(members, NOT_FINALIZED, deadlineMs, {
@@ -233,6 +245,7 @@ export class Finalizer extends Task<FinalizerOptions> {
     });
   }
 
+  /** Runs steps 2 and 3. */
   async #write(goal: Goal, members: readonly Peer[], deadlineMs: number): Promise<void> {
     const needs = goal.features;
     const partlyDone: KvErrorDetails = { outcome: 'unknown', advice: goal.adviceIfPartlyDone };

@@ -4,8 +4,11 @@ import type { Clock } from '../io/ports/clock.js';
 const LINGER_MS = 100;
 
 /**
- * Returns a check of whether the node has client requests to serve. Background work then slows down.
- * `underWay` counts the requests in flight, and `begun` all so far, in any unit that grows with them.
+ * Returns a function that reports whether the node is busy with client requests, so that background
+ * work can slow down.
+ *
+ * `inFlight` returns the number of current requests. `started` returns any counter that grows with
+ * each request, which reveals requests that began and ended between two checks.
  */
 export function watchForeground(clock: Clock, underWay: () => number, begun: () => number) {
   let seen = begun();

@@ -1,37 +1,44 @@
+// Base classes and helpers for a node's background work. `Loop` repeats a piece of work at
+// intervals, and `Task` runs once until it is done.
+
 import { allowManyListeners } from '../io/abort-listeners.js';
 import type { CancelTimer } from '../io/ports/timers.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import { Signal } from './signal.js';
 import type { Random } from '../io/ports/random.js';
 
-/** A part of a node that works in the background. It does nothing before it is started. */
+/** A component of a node that works in the background. It does nothing until it is started. */
 export interface BackgroundPart {
   start(): void;
-  /** Gives up whatever the part waits for. Resolves when the part no longer uses the replica. */
+  /** Cancels any waits. Resolves when the component no longer uses the replica. */
   stop(): Promise<void>;
 }
 
 type Ports = Pick<SystemPorts, 'timers' | 'log'>;
 
-/** Does some work again and again, with pauses: never twice at once, and again after a failure. */
+/**
+ * Runs `work` repeatedly, with a pause before each run. Runs never overlap, and a failure does not
+ * stop the loop.
+ */
 export abstract class Loop<Options extends Ports> implements BackgroundPart {
-  /** The work, as the subject of a sentence in the log: `the scrub` failed. */
+  /** The name of the work, used as the subject of a log message, as in "the scrub failed". */
   protected abstract readonly name: string;
   readonly #abort = new AbortController();
-  /** Undefined while there is no pause. */
+  /** Cancels the current pause. Undefined while the loop is not pausing. */
   #cancelPause: CancelTimer | undefined;
   #working: Promise<void> = Promise.resolve();
-  /** Why the last piece of work failed, if it did. The same failure is logged once. */
+  /** Why the last run failed, if it did. A repeated failure is logged only once. */
   #problem: string | undefined;
 
   constructor(protected readonly options: Options) {}
 
-  /** The pause before the next piece of work. */
+  /** Returns the length of the pause before the next run. */
   protected abstract pauseMs(): number;
 
   /**
-   * The signal is aborted when the loop stops. Work that waits must end then, or the node would
-   * stop late. {@link untilAborted} and `sleep` (io/ports/timers.ts) take the signal, and reject.
+   * Does one run. The signal is aborted when the loop stops, and any wait must end then, or it
+   * would delay the node's shutdown. {@link untilAborted} and `sleep` (io/ports/timers.ts) take the
+   * signal, and reject when it is aborted.
    */
   protected abstract work(signal: AbortSignal): Promise<unknown>;
 
@@ -42,7 +49,10 @@ export abstract class Loop<Options extends Ports> implements BackgroundPart {
     });
   }
 
-  /** Begins the pause anew, with a new length. Changes nothing while there is no pause. */
+  /**
+   * Restarts the current pause with a newly computed length. Does nothing if the loop is not
+   * pausing.
+   */
   restartPause(): void {
     if (this.#cancelPause === undefined) return;
     this.#cancelPause();
@@ -73,7 +83,10 @@ export abstract class Loop<Options extends Ports> implements BackgroundPart {
   }
 }
 
-/** Work that runs from the start of the node until it is done, and waits for news in between. */
+/**
+ * Background work that runs once, from the node's start until it is done. It can sleep on `wake`
+ * until {@link changed} is called.
+ */
 export abstract class Task<Options extends Ports> implements BackgroundPart {
   readonly #abort = new AbortController();
   /** Aborted when the task stops. */
@@ -87,7 +100,7 @@ export abstract class Task<Options extends Ports> implements BackgroundPart {
 
   protected abstract run(): Promise<void>;
 
-  /** `run` has rejected, and not because of a stop. It is not run again. */
+  /** Called if `run` rejects for any reason other than a stop. The task is not restarted. */
   protected abstract failed(error: unknown): void;
 
   start(): void {
@@ -96,7 +109,7 @@ export abstract class Task<Options extends Ports> implements BackgroundPart {
     });
   }
 
-  /** Something that the task may be waiting for has changed. */
+  /** Wakes the task, because something that it may be waiting for has changed. */
   changed(): void {
     this.wake.raise();
   }
@@ -109,8 +122,8 @@ export abstract class Task<Options extends Ports> implements BackgroundPart {
 }
 
 /**
- * Waits for `answer`, but no longer than until the signal is aborted: then it rejects. For answers
- * of other nodes, which may take until their deadline.
+ * Waits for a promise, but rejects as soon as the signal is aborted. Use it for responses from
+ * other nodes, which may otherwise take until their deadline.
  */
 export function untilAborted<T>(answer: Promise<T>, signal: AbortSignal): Promise<T> {
   // A task may wait for many peers at once.
@@ -123,7 +136,10 @@ export function untilAborted<T>(answer: Promise<T>, signal: AbortSignal): Promis
   });
 }
 
-/** Calls `act` for each item, several at once. Resolves when all are finished. */
+/**
+ * Calls `act` for each item, with at most `concurrency` calls in flight. Resolves when all have
+ * finished.
+ */
 export async function forEachAtOnce<T>(
   items: readonly T[],
   atOnce: number,
@@ -141,7 +157,10 @@ export function jittered(intervalMs: number, random: Random): number {
   return intervalMs * (1 + 0.1 * (2 * random.fraction() - 1));
 }
 
-/** Why a step could not be completed, for people. A step that succeeds returns undefined. */
+/**
+ * The human-readable reason why a step cannot complete yet. A step that succeeds returns undefined
+ * instead.
+ */
 export interface Obstacle {
   readonly blocked: string;
 }

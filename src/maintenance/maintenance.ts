@@ -16,15 +16,22 @@ import { SettleRounds, type SettleRoundsOptions } from './settle-rounds.js';
 import { verify, type VerifyOptions, type VerifyReport } from './anti-entropy/verify.js';
 
 export interface MaintenanceOptions extends AllParts<'busy'>, ExpiryPassOptions {
-  /** A new array for each member list. */
+  /** The other members. It returns a new array whenever the member list changes. */
   readonly others: () => readonly Peer[];
   readonly mayRepair: NonNullable<RecordRepairOptions['mayRepair']>;
   readonly findCommittingKeys: SettleRoundsOptions['findCommittingKeys'];
-  /** How many requests this node is coordinating, and how many it has begun so far. */
+  /**
+   * The number of requests that this node is coordinating now, and the number that it has started
+   * so far.
+   */
   readonly requests: { readonly underWay: () => number; readonly begun: () => number };
 }
 
-/** All background work that keeps replicas equal and the disk in order. */
+/**
+ * Creates, starts and stops the background tasks that keep a node's replica consistent and its disk
+ * healthy: hinted handoff, anti-entropy, tombstone GC, repair of damaged records, completion of
+ * abandoned Paxos rounds, the scrub and compaction. Each node has one instance.
+ */
 export class Maintenance implements BackgroundPart {
   readonly antiEntropy: AntiEntropy;
   readonly recordRepair: RecordRepair;
@@ -55,11 +62,13 @@ export class Maintenance implements BackgroundPart {
     this.antiEntropy = new AntiEntropy({
       ...shared,
       peers: others,
+      // The replica must be serving, and hold all the partitions that are assigned to it.
       serving: () => replica.connected && replica.list.isWhole,
       isCatchingUp,
       changes: replica.changes,
     });
-    // Another replica can continue a watch only after it has been compared with this one.
+    // A watch can fail over to another replica only after that replica has been compared with this
+    // one, so schedule comparisons as soon as a watch starts.
     replica.changes.onWatched = () => {
       for (const { nodeId } of others()) this.antiEntropy.connected(nodeId);
     };
@@ -75,7 +84,7 @@ export class Maintenance implements BackgroundPart {
     ];
   }
 
-  /** A member can be reached again, so it gets what it missed. */
+  /** Sends a member that has just reconnected the writes that it missed. */
   connected(nodeId: string): void {
     this.#catchUp.connected(nodeId);
     this.#hints.onConnected(nodeId);

@@ -5,20 +5,31 @@ import type { Peer } from '../io/messages/peer.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import type { LocalReplica } from '../replica/local-replica.js';
 
-/** What background work may use of its node. Each part picks what it needs. */
+/**
+ * Everything that a node provides to its background tasks. Each task declares the subset that it
+ * needs, with `PickDeps` or `OmitDeps`.
+ */
 interface NodeParts extends SystemPorts {
   readonly replica: LocalReplica;
+  /** Returns the current assignment of partitions to replicas. */
   readonly placement: () => Placement;
+  /** The intervals of background work. */
   readonly tempo: Tempo;
-  /** The peer of a member, or the node's own replica; undefined for a node that is no member. */
+  /**
+   * Returns the interface for calling a member, or the local replica for this node's own id.
+   * Undefined for a non-member.
+   */
   readonly peerOf: (nodeId: string) => Peer | undefined;
-  /** The partitions that both this node and that member have. */
+  /** Returns the partitions that both this node and that member replicate. */
   readonly sharedWith: (nodeId: string) => PartitionSet;
   /** Whether the node has client requests to serve. */
   readonly busy: () => boolean;
-  /** Whether the node's clock is wrong at present. */
+  /** Whether the node's clock is currently too far from the other members' clocks. */
   readonly quarantined: () => boolean;
-  /** Runs a round of the key that changes nothing, at a ballot above that version. */
+  /**
+   * Runs a no-op Paxos round on the key, at a ballot higher than `above`, to complete any abandoned
+   * round.
+   */
   readonly settle: (key: Uint8Array, above: Uint8Array, deadlineMs: number) => Promise<unknown>;
 }
 

@@ -1,3 +1,6 @@
+// The two inputs from which a node is created: its settings, and its ports, which are its
+// interfaces to the outside world. The server and the simulation each supply their own.
+
 import type { Revocations } from '../core/access/revocations.js';
 import type { Member } from '../core/cluster/placement.js';
 import type { Layout } from '../core/members/layout.js';
@@ -9,61 +12,80 @@ import type { SeedAnswer } from '../io/messages/peer-rpcs.js';
 import type { StoreOpener } from '../io/ports/store.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 
-/** What a node must know of itself and its cluster. */
+/** The configuration of a node and its cluster. */
 export interface NodeSettings {
   readonly cluster: string;
   readonly node: string;
-  /** The first member list, the same on every node. */
+  /** The initial member list, which is the same on every node. */
   readonly members: readonly Member[];
   readonly replication: number;
-  /** For a node that joins, or whose cluster has changed. `members` then only says whom to ask. */
+  /**
+   * Set for a node that joins, or whose cluster's membership has changed. `members` then only lists
+   * the nodes to contact.
+   */
   readonly clusterId?: string | undefined;
   /** Where others reach this node. Default: as the member list says. */
   readonly address?: string | undefined;
-  /** Where the node listens. A copy may differ from its original in this alone. */
+  /**
+   * The address that the node listens on. A clone (a node started on a copied folder) may differ
+   * from its original only in this.
+   */
   readonly listensAt?: string;
   /** The address and zone in the node's identity file. */
   readonly certified?: Member | undefined;
   /**
-   * The members that the node's settings name, whichever member list counts. Absent: the node keeps
-   * no addresses on disk.
+   * The members that the node's own settings name, regardless of the agreed member list. If
+   * undefined, the node stores no addresses on disk.
    */
   readonly given?: readonly Member[];
-  /** Whether the node's flags name no node that it would ask after losing its folder. */
+  /** Whether the node's flags name no node that it could contact after losing its data folder. */
   readonly needsSeeds?: boolean;
+  /** The maximum clock skew that is tolerated between nodes. */
   readonly maxDriftMs: number;
   readonly maxValueBytes: number;
-  /** Default: that of 256 MiB. */
+  /** How memory is divided among the node's components. Default: the plan for 256 MiB. */
   readonly memory?: MemoryPlan | undefined;
-  /** Default: {@link DEFAULT_TEMPO}. */
+  /** The intervals of background work. Default: {@link DEFAULT_TEMPO}. */
   readonly tempo?: Tempo;
   /** Addresses at which to ask where the members are, if the list is outdated. Default: none. */
   readonly seeds?: readonly string[];
-  /** An operator declares that the data folder is complete, whatever it looks like. */
+  /**
+   * Set by an operator to declare that the data folder is complete, even if it looks empty or
+   * outdated.
+   */
   readonly trustFolder?: boolean;
-  /** Lets the simulation run nodes of an earlier release. Default: {@link KNOWS}. */
+  /**
+   * The features that the node supports, which lets the simulation run an earlier release. Default:
+   * {@link KNOWS}.
+   */
   readonly knows?: readonly string[];
 }
 
-/** Everything outside that a node uses. The simulation supplies its own. */
+/** The node's interfaces to the outside world: clock, timers, storage and network. */
 export interface NodePorts extends SystemPorts {
   readonly opener: StoreOpener;
   /** Times the disk, and traces the coordinator's calls to replicas. */
   readonly observer?: { readonly disk: DiskMeter; called(peer: Peer): Peer };
-  /** Given to a node with an identity. It follows the access record, and keeps these up to date. */
+  /**
+   * Set for a node with a certificate. The node polls the cluster's access rules, and keeps these
+   * revocations up to date.
+   */
   readonly revocations?: Revocations | undefined;
   /**
-   * Opens a connection to another member, which reconnects until it is closed. Each greeting names
-   * the cluster of this node, if that is known. The first event comes after this has returned.
+   * Opens a connection to another member, which reconnects until it is closed. Each handshake
+   * carries this node's cluster identity, if that is known. No event fires before this function
+   * returns.
    */
   readonly peerTo: (member: Member, events: PeerEvents, clusterIdentity: () => string) => Peer;
-  /** Closes a connection of `peerTo`. Returns why it was not connected, if that is known. */
+  /**
+   * Closes a connection that `peerTo` opened. Returns why it was not connected, if that is known.
+   */
   readonly release?: (peer: Peer) => string | undefined;
   /** Called when the node has switched to another member list. */
   readonly onList?: (layout: Layout) => void;
-  /** The member has a new address, which its peer must use from now on. */
+  /** Called when a member has a new address, which its connection must use from now on. */
   readonly onMoved?: (nodeId: string, address: string) => void;
-  /** Asks the node at an address, a seed, for all that it knows of the members. */
+  /** Requests everything that the seed node at `address` knows about the members. */
   readonly askSeed?: (
     address: string,
     deadlineMs: number,

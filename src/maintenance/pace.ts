@@ -2,23 +2,27 @@ import { SLICE_MS, wideningAt } from '../core/load/distance.js';
 import type { Clock } from '../io/ports/clock.js';
 import { sleep, type Timers } from '../io/ports/timers.js';
 
-/** Longest rest, even after a long piece of work on a slow disk. */
+/** The longest pause, even after a long piece of work on a slow disk. */
 const MAX_REST_MS = 500;
 
 /**
- * Slows background work with one peer down while the node serves requests. Otherwise it runs at
- * full speed. The quickest answer of the peer counts as distance, which is neither work nor overload.
+ * Throttles background work with one peer, such as anti-entropy or hint delivery, while the node is
+ * serving client requests. After each slice of work (`SLICE_MS`), it pauses for a multiple of the
+ * time worked. An idle node never pauses.
+ *
+ * The peer's fastest response is taken as the network round-trip time, which counts as neither work
+ * nor overload.
  */
 export class Pace {
   #quickestMs: number | undefined;
-  /** The work since the last rest, counted up to `#countedAtMs`. */
+  /** The time worked since the last pause, counted up to `#countedAtMs`. */
   #workedMs = 0;
   #countedAtMs: number;
   #rest: Promise<void> | undefined;
 
   /**
-   * `isBusy`: whether the node has client requests to serve. `restShare`: length of a rest, as a
-   * multiple of the work before it.
+   * `isBusy` returns whether the node is serving client requests. `pauseRatio` is the length of a
+   * pause, as a multiple of the work before it.
    */
   constructor(
     private readonly clock: Clock,
@@ -33,19 +37,22 @@ export class Pace {
     return this.isBusy();
   }
 
-  /** 0 until the peer has answered. */
+  /** The estimated round-trip time, or 0 until the peer has responded. */
   get roundTripMs(): number {
     return this.#quickestMs ?? 0;
   }
 
-  /** By how much windows and pages must grow at this distance. */
+  /**
+   * The factor by which batch sizes and concurrency limits must grow to keep the peer busy at this
+   * round-trip time.
+   */
   get widening(): number {
     return wideningAt(this.roundTripMs);
   }
 
   /**
-   * Notes the answer to a call sent at `sentAtMs`. `pingMs` keeps a slow disk from counting as
-   * distance.
+   * Records the response to a call that was sent at `sentAtMs`. `pingMs` caps the sample, so that a
+   * slow disk is not mistaken for network latency.
    */
   answered(sentAtMs: number, pingMs = Infinity): void {
     this.pinged(Math.min(this.clock.monotonicMs() - sentAtMs, pingMs));
@@ -59,18 +66,23 @@ export class Pace {
     this.#quickestMs = undefined;
   }
 
-  /** Work starts after a time without any. */
+  /**
+   * Call this when work starts after an idle period, so that the idle time does not count as work.
+   */
   begin(): void {
     if (this.#rest === undefined) this.#countedAtMs = this.clock.monotonicMs();
   }
 
-  /** Undefined if work may go on. Otherwise wait for the promise before the next piece. */
+  /**
+   * Call this before each piece of work. Returns a promise to wait for if a pause is due, and
+   * otherwise undefined.
+   */
   rest(): Promise<void> | undefined {
     if (this.#rest !== undefined) return this.#rest;
     const nowMs = this.clock.monotonicMs();
     const stepMs = nowMs - this.#countedAtMs;
     this.#countedAtMs = nowMs;
-    // A long step has waited for the peer.
+    // A long step is assumed to have waited for the peer, so one round trip is subtracted.
     this.#workedMs += stepMs < SLICE_MS ? stepMs : Math.max(stepMs - this.roundTripMs, 0);
     if (this.#workedMs < SLICE_MS) return undefined;
     const restMs = Math.min(this.#workedMs * this.restShare, MAX_REST_MS);

@@ -1,3 +1,6 @@
+// A background task that replaces corrupt records on this node's disk with copies from the other
+// replicas. It also implements `kvctl repair --accept-loss`.
+
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../core/records/horizon.js';
 import { KvError } from '../core/errors.js';
 import { lastOfLease, leaseRefuses } from '../core/paxos/ballot-lease.js';
@@ -19,7 +22,7 @@ import type { AllParts } from './node-parts.js';
 import { askReplica } from './repair-source.js';
 import type { GivenUpRecord } from '../io/observations.js';
 
-/** A replica that fails in these ways may well answer the next time. */
+/** Errors after which a replica may well respond to the next attempt. */
 const TRANSIENT = new Set<string>(['OVERLOADED', 'TIMED_OUT']);
 /** Further keys wait for the next batch. */
 const KEYS_PER_BATCH = 256;
@@ -30,13 +33,16 @@ export const IF_DAMAGE_STAYS = 'if that lasts, see --accept-loss in `kvctl repai
 export interface RecordRepairOptions extends AllParts<
   'random' | 'tempo' | 'sharedWith' | 'busy' | 'quarantined' | 'settle'
 > {
-  /** Whether these are enough sources for a partition that moves (core/members/sources.ts). */
+  /**
+   * Whether responses from these replicas are enough for a partition that a membership change is
+   * moving (core/members/sources.ts).
+   */
   readonly mayRepair?: (
     layout: Layout,
     partition: number,
     heard: ReadonlySet<string>,
   ) => Promise<boolean>;
-  /** How often the repair of records that are known to be damaged is tried. */
+  /** The interval between attempts to repair the records that are known to be damaged. */
   readonly everyMs: number;
 }
 
@@ -46,35 +52,40 @@ type Loss = 'refuse' | 'accept';
 type Result = 'copied' | 'removed' | 'intact' | undefined;
 
 /**
- * Repairs records that cannot be read. It asks the other replicas of the key, and stores the
- * newest record that they hold. Until then this replica does not answer for the key. If it is the
- * only replica, or others have lost the key too, that lasts until an operator accepts the loss.
- * A record that has survived a bad block here (replica/store/lost-record.ts) competes with theirs,
- * but does not count as an answer, because it may be stale.
+ * Repairs unreadable records by querying the key's other replicas and storing the newest record
+ * that they hold. Until then, this replica does not serve the key. If it is the only replica, or
+ * others have lost the key too, that lasts until an operator accepts the loss. A local record that
+ * survived a bad disk block (replica/store/lost-record.ts) is a candidate too, but does not count
+ * as a response, because it may be stale.
  *
- * A damaged record is lost data, so repair must not lose anything that others rely on:
+ * A damaged record is lost data, so the repair must preserve everything that others rely on:
  *
- * 1. Answers that were counted. A quorum may have counted this replica's record. So as many
- * replicas must answer as are needed to rebuild a replica that lost data
- * (core/cluster/replica-groups.ts). Every majority includes one of them.
+ * 1. Past quorums. A quorum may have counted this replica's record. As many replicas must therefore
+ *    respond as are needed to rebuild a replica that lost data (core/cluster/replica-groups.ts).
+ *    Every majority includes one of them.
  *
- * 2. Answers that may still be counted. A coordinator may have this replica's answer and wait for
- * one more to complete a quorum. It counts nothing after its deadline, and it sent that deadline
- * with the call. So repair waits for the latest such deadline. For calls to an earlier process of
- * this node, the longest time that a request may take is used.
+ * 2. Quorums in flight. A coordinator may have this replica's response, and be waiting for one
+ *    more. It counts nothing after its deadline, which it sent with the call, so the repair waits
+ *    for the latest such deadline. For calls to an earlier process of this node, it assumes the
+ *    longest time that a request may take.
  *
- * 3. Promises. Ballots without a record are stored separately and are not lost. But the damaged
- * record may have taken the place of a promise. If a majority made that promise, one of the answers
- * has it, or has a record at or above its ballot. So this replica adopts the promises and leases
- * (core/paxos/ballot-lease.ts) in the answers. A round may have relied on it to refuse a record
- * below them, so such a record is in doubt until another round has settled it. Repair must not wait
- * for that round, because the round may need this replica.
+ * 3. Paxos promises. Promises without a record are stored separately and are not lost, but the
+ *    damaged record may have superseded one. If a majority made that promise, one of the responses
+ *    contains it, or a record at or above its ballot. This replica therefore adopts the promises
+ *    and ballot leases (core/paxos/ballot-lease.ts) in the responses. A round may have relied on it
+ *    to reject a record below them, so such a record is in doubt (unreadable) until another round
+ *    settles it. The repair must not wait for that round, because the round may need this replica.
  */
 export class RecordRepair extends Loop<RecordRepairOptions> {
   protected readonly name = 'the repair of damaged records';
-  /** Where this pass continues. Keys that can't be repaired yet must not hold up the others. */
+  /**
+   * The index in `corruptKeys` at which the next batch starts, so that unrepairable keys do not
+   * block the others.
+   */
   #next = 0;
-  /** Partitions with repaired records. Their counts are inexact until they are swept again. */
+  /**
+   * Partitions with repaired records. Their record counts are inexact until they are read again.
+   */
   readonly #toRecount = new Set<number>();
   /** How many keys were damaged at the last check. */
   #told = 0;
@@ -111,7 +122,8 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
    */
   async acceptLoss(onGivenUp: (record: GivenUpRecord) => void, signal: AbortSignal): Promise<void> {
     const { replica, log } = this.options;
-    // Before it has met the others, it would remove records that they have.
+    // A replica that is not serving may not have contacted the others yet, and would remove records
+    // that they have.
     if (!replica.connected)
       throw new KvError(
         'UNAVAILABLE',
@@ -154,13 +166,16 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
       if (result !== undefined) this.#toRecount.add(partitionOf(key.keyHash));
       return result;
     } catch (error) {
-      // Neighbouring data on disk can't be read either.
+      // Neighboring data on disk cannot be read either.
       if (error instanceof StoreError) return undefined;
       throw error;
     }
   }
 
-  /** Counts partitions again that have no damaged records left. This reads all their records. */
+  /**
+   * Recounts the repaired partitions that have no damaged records left. This reads all their
+   * records.
+   */
   async #count(signal: AbortSignal): Promise<void> {
     const { replica } = this.options;
     const corrupt = new Set(replica.corruptKeys.map(({ keyHash }) => partitionOf(keyHash)));
@@ -172,6 +187,7 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
   }
 }
 
+/** Attempts to repair one record, by the rules described at {@link RecordRepair}. */
 async function repairOne(
   { key, keyHash, uncountedFromMs }: CorruptKey,
   loss: Loss,
@@ -179,6 +195,7 @@ async function repairOne(
   signal: AbortSignal,
 ): Promise<Result> {
   const { replica, clock } = options;
+  // Rule 2: wait until no coordinator can still count an earlier response of this replica.
   if (loss === 'refuse' && clock.monotonicMs() < uncountedFromMs) return undefined;
   const { layout, states } = replica.list;
   const partition = partitionOf(keyHash);
@@ -205,14 +222,17 @@ async function repairOne(
   if (isEnough !== true && !givesUp) return undefined;
   const copies = heard.map(({ answer }) => answer);
   const survivor = await replica.sweeper.readSurvivor(key, keyHash);
-  // Up to the horizon all replicas were equal, so any other one knows better what became of the record.
+  // All replicas were equal up to the tombstone GC horizon, so there any other replica is more
+  // reliable than the surviving record.
   const { committed } = replica.horizons.of(partition);
   if (survivor !== undefined && (heard.length === 0 || !isAtOrBelow(survivor, committed)))
     copies.push({ kind: 'found', header: headerOf(survivor), record: survivor });
   const held = copies.map((copy) => (copy.kind === 'found' ? copy.record : undefined));
+  // Keep any transaction intent that the newest record would otherwise hide.
   const newest = withCoveredIntent(key, choose(copies), held);
   const record = givesUp ? await orSavedAccess(replica, key, newest) : newest;
   if (replica.list.layout !== layout) return undefined;
+  // Rule 3: keep the promises that are above the replacement record.
   const ballots = [
     replica.promises.of(key, keyHash),
     ...heard.flatMap(({ promised, answer }) => [promised, leaseAgainst(answer, record)]),
@@ -231,8 +251,8 @@ function isBelow(record: Uint8Array | undefined, ballot: Uint8Array): boolean {
 }
 
 /**
- * If the other replica has a lease that refuses `record`, the last ballot of that lease. The damaged
- * record may have had the same lease.
+ * If the other replica has a ballot lease that rejects `record`, returns the last ballot of that
+ * lease. The damaged record may have had the same lease.
  */
 function leaseAgainst(answer: ReadAnswer, record: Uint8Array | undefined): Uint8Array | undefined {
   if (answer.kind !== 'found' || record === undefined) return undefined;
@@ -242,11 +262,12 @@ function leaseAgainst(answer: ReadAnswer, record: Uint8Array | undefined): Uint8
 }
 
 /**
- * Chooses the replacement for a damaged record from the answers of enough other replicas;
- * undefined if there should be none.
+ * Chooses the replacement for a damaged record from the responses of enough other replicas. Returns
+ * undefined if the key should have no record.
  *
- * As in reads, a record counts as deleted if it lies at or below the horizon of a replica that has
- * nothing for the key, unless the holder of the record has committed the same horizon.
+ * As in reads, a record counts as deleted if it lies at or below the tombstone GC horizon of a
+ * replica that has nothing for the key, unless the holder of the record has committed the same
+ * horizon.
  */
 export function choose(answers: readonly ReadAnswer[]): Uint8Array | undefined {
   let absentUpTo: Uint8Array = NO_HORIZON;

@@ -1,3 +1,9 @@
+// Reads one key's record and Paxos promise from another replica, so that a damaged local record can
+// be replaced (record-repair.ts).
+//
+// A record is "in doubt" if it lies below a ballot that its replica has promised. The replica
+// refuses normal reads of it until a Paxos round settles the key.
+
 import { partitionSetOf } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';
 import { isIntact, headerOf } from '../core/records/record.js';
@@ -16,17 +22,17 @@ import type { Parts } from './node-parts.js';
 
 const READ_TIMEOUT_MS = 2_000;
 
-/** What another replica says about a key. */
+/** Another replica's state for a key. */
 interface Heard {
   readonly kind: 'heard';
   readonly nodeId: string;
-  /** Never a failure, and its record is undamaged. */
+  /** The result of the read. It is never a failure, and any record in it is intact. */
   readonly answer: ReadAnswer;
-  /** A ballot that it has promised and that no record has followed yet. */
+  /** A ballot that the replica has promised, and for which it has not accepted a record yet. */
   readonly promised: Uint8Array | undefined;
 }
 
-/** Asks one replica for what the repair of a damaged record needs. */
+/** Reads a key's promise and record from one replica, even if the record is in doubt. */
 export async function askReplica(
   peer: Peer,
   key: Uint8Array,
@@ -34,14 +40,14 @@ export async function askReplica(
   { clock, placement }: Parts<'clock' | 'placement'>,
 ): Promise<Heard | ReplicaFailure> {
   const deadlineMs = clock.monotonicMs() + READ_TIMEOUT_MS;
-  // Promises must be read before the record. A promise that ends in between is followed by a
-  // record, which is then read.
+  // The promise must be read before the record. A promise that is released in between has been
+  // replaced by a record, which is then read.
   let promised = await promiseOf(peer, key, keyHash, deadlineMs, placement().version);
   if (promised !== undefined && 'code' in promised) return promised;
   const placementVersion = placement().version;
   let answer = await readFrom(peer, 'record', { key, keyHash, deadlineMs, placementVersion });
   if (isReplicaFailure(answer) && answer.promised !== undefined) {
-    // The other replica is in doubt of its record.
+    // The record is in doubt, so it must be read with a scan.
     promised = Uint8Array.from(answer.promised);
     answer = await readStoredRecord(peer, key, placement().version, deadlineMs);
   }
@@ -58,7 +64,7 @@ async function promiseOf(
   placementVersion: number,
 ): Promise<Uint8Array | undefined | ReplicaFailure> {
   const partitions = partitionSetOf([partitionOf(keyHash)]);
-  // Keys come in order. Starting from a prefix of this key, it is among the first ones.
+  // Promises are listed in key order. Starting after a prefix of this key puts it among the first.
   let after: Uint8Array | undefined = key.subarray(0, -1);
   while (after !== undefined) {
     const request: RpcRequest<'promises'> = { partitions, after, placementVersion };
@@ -73,7 +79,7 @@ async function promiseOf(
   return undefined;
 }
 
-/** Whether this is an answer, and its record is undamaged. */
+/** Whether the read succeeded, and any record that it returned is intact. */
 export function isUsableAnswer(answer: ReadAnswer, keyHash: number): boolean {
   if (isReplicaFailure(answer)) return false;
   return (
@@ -82,8 +88,8 @@ export function isUsableAnswer(answer: ReadAnswer, keyHash: number): boolean {
 }
 
 /**
- * Reads a record that may be in doubt (replica/paxos/promised-ballots.ts). A replica answers no read of
- * such a record, so this uses a scan.
+ * Reads a record that may be in doubt (replica/paxos/promised-ballots.ts). It uses a single-key
+ * scan, because a replica refuses normal reads of such a record.
  */
 export async function readStoredRecord(
   peer: Peer,

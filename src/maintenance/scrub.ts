@@ -4,22 +4,24 @@ import { Loop } from './loop.js';
 import type { Parts } from './node-parts.js';
 
 export interface ScrubOptions extends Parts<'replica' | 'timers' | 'random' | 'log'> {
-  /** Time between two partitions. */
+  /** The pause between two partitions. */
   readonly everyMs: number;
 }
 
 /**
- * Reads all records again, one partition after another, and compares them with the hash trees. So
- * damage is found while other replicas still have what was lost, and a wrong tree is rebuilt. With
- * each partition it checks a share of the store's files, whose own fields no record covers.
+ * A background task that rereads all records, one partition at a time, and compares them with the
+ * hash trees. This finds disk corruption while other replicas still have the lost data, and
+ * rebuilds a tree that is wrong. With each partition, it also checks a share of the store's files,
+ * whose own metadata no record checksum covers.
  *
- * It begins with a random partition: a node that restarts often would never reach the last one
- * otherwise. It leaves a replica alone that is being rebuilt: its index may lack entries, and the
- * rebuild completes that first.
+ * It starts at a random partition, since a node that restarts often would otherwise never reach the
+ * last one. It skips a replica that is being rebuilt, whose index may lack entries until the
+ * rebuild completes it.
  */
 export class Scrub extends Loop<ScrubOptions> {
   protected readonly name = 'the scrub';
   #next = Math.floor(this.options.random.fraction() * PARTITIONS);
+  /** Which of the `PARTITIONS` shares of the store's files was checked last. */
   #files = this.#next;
 
   protected pauseMs(): number {
@@ -29,11 +31,12 @@ export class Scrub extends Loop<ScrubOptions> {
   protected async work(signal: AbortSignal): Promise<void> {
     const { replica, log } = this.options;
     const { sweeper, trees, servingState } = replica;
+    // Repeat the last full pass over the records if it ran into something unreadable.
     if (sweeper.needsWalk) await sweeper.walkAgain();
     await replica.checkFiles((this.#files = (this.#files + 1) % PARTITIONS), PARTITIONS);
     if (!trees.ready || servingState.state !== 'serving') return;
     const partition = this.#next;
-    // Also if this partition can't be read, so that the others get their turn.
+    // Advance first, so that an unreadable partition does not block the others.
     this.#next = (partition + 1) % PARTITIONS;
     try {
       const found = await sweeper.sweep(partition, { rests: true, signal });

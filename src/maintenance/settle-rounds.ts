@@ -1,18 +1,25 @@
+// A background task that settles (completes) the Paxos rounds and transactions that their
+// coordinators abandoned. It looks for promises that no record has followed, and for open records,
+// which hold a transaction's intent (provisional write) or its commit decision.
+
 import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
 import { untilAborted, Loop } from './loop.js';
 import type { Parts } from './node-parts.js';
 
-/** Time between two checks. A round that is older than this may have been abandoned. */
+/** The interval between checks. A round that is older than this may have been abandoned. */
 const EVERY_MS = 1_000;
-/** Maximum number of rounds in one check. They run at the same time. */
+/** The maximum number of promises that one check settles. Their rounds run concurrently. */
 const MOST_AT_ONCE = 64;
-/** Maximum number of open records in one check. A coordinator that dies under load leaves hundreds. */
+/**
+ * The maximum number of open records that one check settles. A coordinator that dies under load
+ * leaves hundreds.
+ */
 const MOST_OPEN = 512;
 const TIMEOUT_MS = 2_000;
 /**
- * Settling moves the values of open records, and other replicas may be doing so already. So for
- * each MiB of open records all waits are longer by this time, up to the bound.
+ * Settling transfers the values of open records, and other replicas may already be doing so. All
+ * waits are therefore extended by this much per MiB of open records, up to the maximum.
  */
 const [MS_PER_MIB, MOST_EXTRA_MS] = [500, 16_000];
 
@@ -24,13 +31,13 @@ export interface SettleRoundsOptions extends Parts<
 }
 
 /**
- * Finishes CASPaxos rounds that were given up, because their coordinator died or its caller went
- * away. Such a round leaves a promise behind. The promise keeps copies of older records out, so
- * replicas would stay different; and it costs memory. Each replica looks for its own promises, at
- * random moments, so that replicas seldom settle the same key at once.
+ * Finishes CASPaxos rounds whose coordinator died or whose caller went away. Such a round leaves a
+ * promise behind, which costs memory and rejects copies of older records, so the replicas would
+ * stay different. Each replica checks its own promises at random times, so that replicas seldom
+ * settle the same key at once.
  *
- * The same rounds end transactions that were given up, by their intents and decisions. That aborts an
- * undecided transaction, so keys are skipped while a coordinator reports a running commit on them.
+ * The same rounds resolve the intents and decisions of abandoned transactions. That aborts an
+ * undecided transaction, so a key is skipped while a coordinator reports a running commit on it.
  */
 export class SettleRounds extends Loop<SettleRoundsOptions> {
   protected readonly name = 'the settling of abandoned rounds';
@@ -52,7 +59,8 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
 
     const timeoutMs = TIMEOUT_MS + extraMs;
     const committing = await untilAborted(findCommittingKeys(this.#lastMs + timeoutMs), signal);
-    // A commit may have ended while the members were asked, and a new one may have its key by now.
+    // A commit may have ended while the members were queried, and a new one may hold its key by
+    // now.
     const stillOpen = open.filter((record) => replica.open.isStillOpen(record));
     const keys = [...promised, ...stillOpen].filter(({ key }) => {
       const keyHash = hash32(key);

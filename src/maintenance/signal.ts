@@ -1,6 +1,9 @@
 import type { Timers } from '../io/ports/timers.js';
 
-/** Wakes one loop when there is news. News that comes while the loop is not waiting is kept. */
+/**
+ * An auto-reset event that wakes a single waiting background loop. If it is raised while the loop
+ * is not waiting, the next `wait` returns immediately.
+ */
 export class Signal {
   #raised = false;
   #wake: (() => void) | undefined;
@@ -12,7 +15,7 @@ export class Signal {
     this.#wake?.();
   }
 
-  /** Resolves at the next news, or after `limitMs`. */
+  /** Resolves when the signal is raised, or after `limitMs`. */
   wait(limitMs: number): Promise<void> {
     if (this.#raised) {
       this.#raised = false;

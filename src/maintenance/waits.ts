@@ -1,8 +1,12 @@
 import type { Clock } from '../io/ports/clock.js';
 import type { Timers } from '../io/ports/timers.js';
 
-/** Waits by the monotonic clock. They end when the node stops, so that no timer outlives it. */
+/**
+ * A set of timed waits, on the monotonic clock, that can be canceled together. Gossip uses it so
+ * that no timer outlives the node.
+ */
 export class Waits {
+  /** The callbacks that end the pending waits. */
   readonly #ends = new Set<() => void>();
   stopped = false;
 
@@ -23,8 +27,9 @@ export class Waits {
   }
 
   /**
-   * Resolves with `answer`, or with false at `untilMs` or when the node stops. Pass undefined, not
-   * a promise that stays pending: that would keep all its waiters in memory.
+   * Resolves with the given promise's result, or with false at `untilMs` or when the node stops. To
+   * wait only for the time, pass undefined. A promise that never settles would keep all its waiters
+   * in memory.
    */
   within(answer: Promise<boolean> | undefined, untilMs: number): Promise<boolean> {
     return new Promise((resolve) => {

@@ -1,3 +1,7 @@
+// Wires together the components of a node: its local replica, request coordinator, peer
+// connections, gossip, repair and membership changes. All I/O comes in through `ports`, so the same
+// code runs in production (see `runNode`) and in simulations.
+
 import { retryDuringMemberChange } from '../coordinator/member-change-retry.js';
 import type { Coordinator } from '../coordinator/request.js';
 import { SMALL_MEMORY } from '../core/memory-plan.js';
@@ -38,7 +42,7 @@ import type { NodeSettings, NodePorts } from '../maintenance/node-ports.js';
 import type { IntroducedPeer } from '../replica/membership/introduced-peer.js';
 
 /**
- * Opens the data folder, makes the parts of the node, and starts them. Rejects with a KvError if
+ * Opens the data folder, creates the node's components, and starts them. Rejects with a KvError if
  * the folder cannot be opened.
  */
 export async function createNode(settings: NodeSettings, ports: NodePorts): Promise<Node> {
@@ -52,6 +56,8 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
     meter: ports.observer?.disk,
     identity: { clusterId, clusterName, nodeId },
     maxDriftMs: settings.maxDriftMs,
+    // The initial member list has version 1. A node with an explicit cluster id knows only whom to
+    // contact, so its list gets version 0.
     firstList: firstList(settings, settings.clusterId === undefined ? 1 : 0),
     quarantined: () => node?.watch.quarantined() ?? false,
     gossip: (request) => node?.pinged(request) ?? [],
@@ -73,31 +79,41 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
 }
 
 /**
- * A complete node without a server.
+ * A complete node, except for its network server.
  *
- * Its parts need each other in circles: gossip pings the peers, and a peer that connects tells
- * gossip. So callbacks name parts that are made later. This is safe, because no part works before
- * it is started.
+ * Its components depend on each other cyclically: gossip pings the peers, and a peer that connects
+ * notifies gossip. Some callbacks therefore refer to components that are created later. This is
+ * safe, because no component does any work before it is started.
  */
 export class Node {
   readonly coordinator: NodeCoordinator;
-  /** The coordinator as clients use it: with retries during a member change. */
+  /** The coordinator as clients use it, which adds retries during a membership change. */
   readonly requests: Coordinator;
+  /**
+   * Compares this node's clock with its peers', and quarantines the node (no writes) if it is
+   * wrong.
+   */
   readonly watch: ClockWatch;
   readonly connections: PeerConnections;
+  /** Asks other replicas to store hints for the writes that a replica missed. */
   readonly hintHolders: HintHolders;
+  /**
+   * Completes an upgrade, after which nodes may store data that the previous release cannot read.
+   */
   readonly finalizer: Finalizer;
+  /** Background work, such as anti-entropy, hint delivery and tombstone GC. */
   readonly maintenance: Maintenance;
   readonly reconfiguration: Reconfiguration;
+  /** Handles operators' requests for membership changes. */
   readonly members: ChangeRequests;
   readonly #bootstrap: Bootstrap;
   readonly #agreement: IdentityAgreement;
   readonly #limits: Limits;
-  /** What nearly every part is made from. */
+  /** The dependencies that nearly all components share. */
   readonly #shared;
-  /** The other members that have last said that their disks are full. */
+  /** The other members whose latest report was that their disk is full. */
   readonly #fullDisks = new Set<string>();
-  /** The seeds of which the log has said that they are ignored. */
+  /** The seeds that have already been logged as ignored. */
   readonly #ignoredSeeds = new Set<string>();
 
   constructor(
@@ -173,19 +189,19 @@ export class Node {
   }
 
   /**
-   * Answers what is in flight, for up to `graceMs`, and closes the data folder. Whoever opened the
-   * connections to the peers closes them.
+   * Waits up to `graceMs` for requests in flight, stops all components, and closes the data folder.
+   * The caller remains responsible for closing the network connections to peers.
    */
   async stop(graceMs: number): Promise<void> {
     await this.coordinator.drain(graceMs);
-    // All parts are told to stop before any is waited for, since one may wait for another.
+    // Signal all components to stop before awaiting any, because one may be waiting for another.
     await Promise.all(this.#parts.toReversed().map((part) => part.stop()));
     this.hintHolders.stop();
     for (const peer of this.connections.others) peer.close();
     await this.replica.close();
   }
 
-  /** Why this node does not work with a member that it is connected to; undefined if it does. */
+  /** Returns why the handshake with a connected member was refused, or undefined if it was not. */
   refusalBy(nodeId: string): ReplicaFailure | undefined {
     return this.#introduced(nodeId)?.refusal;
   }
@@ -195,7 +211,9 @@ export class Node {
     return idsOf(this.replica.list.layout.replicasOf(partition));
   }
 
-  /** Takes the news in a ping of another member, and returns the news for its answer. */
+  /**
+   * Applies the gossip updates in another member's ping, and returns the updates for the response.
+   */
   pinged(request: PingRequest): readonly Rumour[] {
     if (request.diskFull) this.#fullDisks.add(request.from);
     return this.connections.gossip.exchange(request);
@@ -209,7 +227,7 @@ export class Node {
     for (const peer of this.connections.others) void peer.ping(ping, deadlineMs);
   }
 
-  /** What the node tells whoever connects. */
+  /** Builds the handshake message that this node sends to each client or peer that connects. */
   welcome(): Welcome {
     const { nodeId, list, clusterIdentity, features } = this.replica;
     const { gossip, isConfirmed } = this.connections;
@@ -236,8 +254,10 @@ export class Node {
     };
   }
 
+  /** Returns another member's peer, wrapped in the node-to-node handshake (the "introduction"). */
   readonly #introduced = (id: string) => this.connections.introduced.get(id);
 
+  /** The background components, in start order. */
   get #parts(): BackgroundPart[] {
     const { connections, finalizer, maintenance, reconfiguration, access } = this;
     const starting = [connections, this.#bootstrap, this.#agreement, finalizer];
@@ -288,7 +308,7 @@ export class Node {
     });
   }
 
-  /** Gossip is made anew for each member list. */
+  /** Creates the gossip component. A new one is created for each member list. */
   #newGossip(members: readonly Member[], peers: readonly Peer[]): Gossip {
     const { onMoved, askSeed } = this.ports;
     const { seeds = [], given = [] } = this.settings;
@@ -309,7 +329,8 @@ export class Node {
       onPing: (id, roundTripMs) => this.coordinator.pinged(id, roundTripMs),
       onStatus: (id, status) => this.coordinator.believed(id, status),
       isRecognized: (id) => this.#introduced(id)?.reachable === true,
-      // Until the node knows its cluster, one wrong address would lead it to all nodes of another.
+      // Use only the explicit seeds until the cluster identity is known. Before that, one wrong
+      // address could lead the node to all the nodes of another cluster.
       seeds: () =>
         clusterIdentity() === ''
           ? seeds
@@ -325,6 +346,7 @@ export class Node {
     });
   }
 
+  /** Turns the response of an untrusted seed into a failure, and logs that once per seed. */
   #checkSeed(address: string, answer: SeedAnswer | ReplicaFailure): SeedAnswer | ReplicaFailure {
     const why = !isReplicaFailure(answer) && this.connections.whyNotBelieved(address, answer);
     if (!why) return answer;
@@ -352,7 +374,7 @@ export class Node {
     });
   }
 
-  /** Tells the parts, and the other nodes, when the state of this node changes. */
+  /** Registers the callbacks that notify components and peers when this node's state changes. */
   #followChanges(): void {
     const { replica, connections, reconfiguration } = this;
     replica.list.onChange = () => {
@@ -378,7 +400,7 @@ export class Node {
     };
   }
 
-  /** Answers the calls of other nodes that the replica does not answer itself. */
+  /** Registers handlers for the peer RPCs that the replica does not handle itself. */
   #answerPeers(): void {
     const { replica, connections } = this;
     const isOther = (id: string): boolean => connections.introduced.has(id);

@@ -8,8 +8,8 @@ const CHECKS: Record<string, () => void | Promise<void>> = {
 };
 
 /**
- * Rejects with INCOMPATIBLE if a library has changed internals that a node relies on. The package
- * pins these libraries, but an application can override that.
+ * Runs before a node starts. Rejects with INCOMPATIBLE if a library has changed internals that the
+ * node relies on. The package pins these libraries, but an application can override their versions.
  */
 export async function checkDependencies(): Promise<void> {
   for (const [library, check] of Object.entries(CHECKS)) {

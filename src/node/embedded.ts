@@ -1,3 +1,6 @@
+// The public entry point for running a cluster node inside an application's own process, instead of
+// with `kvctl serve`. See `startNode`.
+
 /// <reference lib="esnext.disposable" preserve="true" />
 // oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
 import '../io/node-globals.cjs';
@@ -104,7 +107,10 @@ export interface EmbeddedNode extends AsyncDisposable {
   stop(): Promise<void>;
 }
 
-/** Settings that belong to a process of its own, or to an operator. */
+/**
+ * The `kvctl serve` settings that `startNode` rejects, because they apply only to a standalone
+ * process or are meant for operators.
+ */
 const ONLY_FOR_SERVE = new Set<SettingName>([
   'log-level',
   'log-format',
@@ -149,7 +155,8 @@ function embed(node: RunningNode, { members }: NodeConfig): EmbeddedNode {
       for (;;) {
         checkRuns();
         const { state, reason } = await node.status();
-        // The program may be the one that deletes keys.
+        // A full disk counts as ready, because the application may need to delete keys to free
+        // space.
         if (state === 'serving' || reason === FULL_DISK) return;
         await sleep(systemTimers, POLL_MS, signal).catch((cause: unknown) => {
           throw new KvError('CANCELLED', `The node is still ${state}: ${reason}`, { cause });
@@ -185,7 +192,10 @@ function configOf(options: Readonly<Record<string, unknown>>): NodeConfig {
   });
 }
 
-/** The node logs in the middle of its work, so an error of the logger must not reach it. */
+/**
+ * Wraps the application's logger so that its exceptions become process warnings. The node logs in
+ * the middle of its work, which an exception must not interrupt.
+ */
 function guarded(log: Log): Log {
   checkObject('log', log);
   const at = (level: 'debug' | 'info' | 'warn' | 'error') => {

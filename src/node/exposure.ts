@@ -1,3 +1,7 @@
+// Startup checks and warnings about who can access a node. A node with an identity (its TLS key and
+// certificate) authenticates its callers. Without one, anyone who can reach the node can read and
+// write.
+
 import { lookup } from 'node:dns/promises';
 import { existsSync } from 'node:fs';
 import { writeFile } from 'node:fs/promises';
@@ -19,25 +23,31 @@ export interface ExposureOptions {
   readonly listen: { readonly host: string; readonly port: number };
   /** The data folder. It is created if missing. */
   readonly data: string;
-  /** With it, the node accepts only TLS from identities of its cluster. */
+  /**
+   * If set, the node accepts only TLS connections from identities of its cluster, unless `insecure`
+   * is set.
+   */
   readonly identity?: IdentitySource | undefined;
   /** Accepts connections without TLS too. */
   readonly insecure?: boolean;
 }
 
 /**
- * A file of this name marks a folder that was started with an identity. It is no entry of the
- * store, because it must remain when a damaged store is set aside. LevelDB and earlier releases
+ * The file that marks a data folder as having been started with an identity. It is not a store
+ * entry, because it must survive when a damaged store is moved away. LevelDB and earlier releases
  * ignore it.
  */
 const MARK_NAME = 'had-identity';
 const WARN_EVERY_MS = 3_600_000;
 const ADVICE =
   'Give --identity (kvctl cert init makes one), or --insecure to let whoever reaches it read and write.';
-/** In earlier releases of Node.js, strangers can crash a TLS server. */
+/** In earlier versions of Node.js, an unauthenticated client can crash a TLS server. */
 const SAFE_NODE_JS = '20.20.2';
 
-/** Throws INVALID_ARGUMENT if the identity is not this node's, or if the node has lost it. */
+/**
+ * Throws INVALID_ARGUMENT if the identity is not this node's, or if the node previously had an
+ * identity and now has neither one nor `insecure`.
+ */
 export function checkExposure(options: ExposureOptions): void {
   const { identity, insecure, data } = options;
   if (identity !== undefined) {
@@ -48,7 +58,10 @@ export function checkExposure(options: ExposureOptions): void {
   }
 }
 
-/** Marks the folder, so that a lost setting cannot open the node later. Throws STORE_FAILED. */
+/**
+ * Writes the marker file, so that omitting the identity by mistake cannot later disable
+ * authentication. Throws STORE_FAILED.
+ */
 export async function rememberIdentity({ identity, data }: ExposureOptions): Promise<void> {
   const mark = join(data, MARK_NAME);
   if (identity === undefined || existsSync(mark)) return;
@@ -62,7 +75,10 @@ export async function rememberIdentity({ identity, data }: ExposureOptions): Pro
   }
 }
 
-/** The status of a node that has no identity. */
+/**
+ * Builds the security section of the status for a node without an identity. The node counts as
+ * insecure if that flag is set, or if it listens on a non-loopback address.
+ */
 export async function reportWithoutIdentity({
   listen,
   insecure,
@@ -80,7 +96,10 @@ export async function reportWithoutIdentity({
   };
 }
 
-/** Logs what weakens the node. That it is open is repeated every hour, until cancelled. */
+/**
+ * Logs the node's security weaknesses. The warning about unauthenticated access repeats every hour
+ * until the returned function is called.
+ */
 export function warnOfExposure(
   options: ExposureOptions,
   report: IdentityReport,

@@ -1,11 +1,13 @@
 import type { EventName } from '../io/log-events.js';
 import type { Log, LogFields } from '../io/ports/log.js';
 
+/** The log events for an unreachable peer. 'peer.tripped' means that it stopped responding. */
 const ABSENT_PEER_EVENTS = new Set<EventName>(['peer.lost', 'peer.dead', 'peer.tripped']);
 
 /**
- * Returns a log that reports absent peers as information instead of warnings while `isNew()`.
- * The nodes of a new cluster start one after another, so the first ones always miss their peers.
+ * Wraps a node's log so that warnings about unreachable peers are logged as info while `isNew()` is
+ * true. The nodes of a new cluster start one after another, so the first ones always find their
+ * peers missing.
  */
 export function expectAbsentPeers(log: Log, isNew: () => boolean): Log {
   const isExpected = ({ event, state }: LogFields): boolean =>

@@ -3,17 +3,17 @@ import { join } from 'node:path';
 import { StoreError, type StoreBatch, type StoreOpener } from '../io/ports/store.js';
 
 /**
- * Notices that the data folder of a running node was deleted, moved, replaced, or opened by a program
- * that got past its locks. LevelDB does not: it goes on syncing to its open files, which the next
- * start will not find.
+ * Detects that a running node's data folder was deleted, moved, replaced, or opened by a program
+ * that bypassed its locks. LevelDB does not notice this. It keeps syncing to its open files, which
+ * the next start will not find, so acknowledged writes would be lost.
  *
- * All of these leave another file under the name CURRENT, or none. Each commit looks at it after the
- * sync, which costs one system call for a group of writes.
+ * In all these cases, LevelDB's CURRENT file is replaced or missing. Each commit therefore checks
+ * that file after its sync, which costs one system call per group of writes.
  */
 export class FolderGuard {
   readonly #lockFile: string;
   readonly #currentFile: string;
-  /** The files as this node's last opening has left them. */
+  /** The state of the LOCK and CURRENT files right after this node opened the store. */
   #lock: Stats | undefined;
   #current: Stats | undefined;
   #manifestFile = '';
@@ -24,13 +24,16 @@ export class FolderGuard {
     this.#currentFile = join(folder, 'CURRENT');
   }
 
-  /** Call this once the store is open. Until then, a damaged one may be set aside. */
+  /**
+   * Records the files' state and enables the checks. Call it only once the store is open, because
+   * until then a damaged store may legitimately be moved away.
+   */
   pin(): void {
     this.#lock = statSync(this.#lockFile);
     this.#pinCurrent();
   }
 
-  /** Undefined while the folder is in its place. */
+  /** Describes what happened to the folder. Undefined if it is intact. */
   get problem(): string | undefined {
     if (this.#lock === undefined) return undefined;
     if (!isSameFile(this.#lock, statOf(this.#lockFile)))
@@ -41,7 +44,10 @@ export class FolderGuard {
     return `the .log file in ${this.folder}, which held the latest writes, was deleted while the node ran`;
   }
 
-  /** While the folder is gone, commits fail, and no other store is opened in its place. */
+  /**
+   * Wraps `opener` so that, while the folder is gone, commits fail and no new store is opened in
+   * its place.
+   */
   guard(opener: StoreOpener): StoreOpener {
     const check = (): void => {
       const { problem } = this;
@@ -74,13 +80,14 @@ export class FolderGuard {
     try {
       this.#manifestFile = join(this.folder, readFileSync(this.#currentFile, 'latin1').trim());
     } catch {
-      // The opening has failed too. The next one comes here again.
+      // Opening the store has failed too. The next attempt calls this again.
     }
   }
 
   /**
-   * A new file may get the inode of one that was removed, so another time is suspect. But `touch` and
-   * backup tools set times too. Only an opening also deletes the manifest.
+   * Whether CURRENT is still the recorded file. A new file can reuse a deleted file's inode, so a
+   * changed modification time is suspicious. But `touch` and backup tools also change that time, so
+   * it counts only if the manifest is gone too, which happens when the store is opened again.
    */
   get #isCurrent(): boolean {
     if (this.#current === undefined) return true;
@@ -89,7 +96,10 @@ export class FolderGuard {
     return now?.mtimeMs === this.#current.mtimeMs || existsSync(this.#manifestFile);
   }
 
-  /** LevelDB begins a new log before it deletes the old one. */
+  /**
+   * Returns whether a write-ahead log exists. One always should, because LevelDB creates a new log
+   * before it deletes the old one.
+   */
   #hasLog(): boolean {
     if (existsSync(this.#logFile)) return true;
     try {
@@ -97,7 +107,7 @@ export class FolderGuard {
       if (name !== undefined) this.#logFile = join(this.folder, name);
       return name !== undefined;
     } catch {
-      // Listing needs a file handle, and a node that has none left has lost nothing.
+      // Listing needs a file handle, and running out of handles does not mean that the log is lost.
       return true;
     }
   }

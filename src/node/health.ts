@@ -17,10 +17,11 @@ interface HealthSources {
 }
 
 /**
- * Tells the health service whether the node serves, and whether it takes writes, until cancelled.
+ * Periodically updates the gRPC health service with whether the node is serving, and whether it
+ * accepts writes. Returns a function that stops the updates and reports the node as not serving.
  *
- * A node that is being rebuilt must not look healthy. Otherwise a rolling restart continues with
- * the next node, and with two of three replicas away no request reaches a quorum.
+ * A node that is being rebuilt must not appear healthy. Otherwise a rolling restart would continue
+ * with the next node, and with two of three replicas unavailable no request could reach a quorum.
  */
 export function reportHealth(
   server: GrpcServer,
@@ -36,6 +37,8 @@ export function reportHealth(
         `${problem}; it stores no writes. ${folderGoneAdvice(node.replica.nodeId)}`,
       );
     wasGone = problem !== undefined;
+    // The node serves once its replica is available, it is a full member, it has loaded the access
+    // roles, and no upgrade step blocks it.
     const serves =
       node.replica.connected &&
       memberStateOf(node) === undefined &&

@@ -1,3 +1,6 @@
+// Resolves and opens the `identity` setting, which names a PEM file with a TLS key and certificate.
+// The setting is either a path or the name of a "context": a file saved as `~/.quorate/NAME.pem`.
+
 import { existsSync } from 'node:fs';
 import { homedir } from 'node:os';
 import { dirname, join } from 'node:path';
@@ -14,21 +17,27 @@ function contexts(): string {
   }
 }
 
-/** `prod` means `~/.quorate/prod.pem`. Undefined if `given` cannot be the name of a context. */
+/**
+ * Returns the path of a context: `prod` maps to `~/.quorate/prod.pem`. Returns undefined if the
+ * argument is not a valid context name.
+ */
 export function contextFile(given: string): string | undefined {
   const isName = /^[\w.-]{1,64}$/.test(given) && !given.endsWith('.pem');
   return isName ? join(contexts(), `${given}.pem`) : undefined;
 }
 
-/** A context wins over `./prod`, which is usually the folder that `kvctl cert init prod` has made. */
+/**
+ * Returns the file to open. A context takes precedence over `./prod`, which is usually the folder
+ * that `kvctl cert init prod` created.
+ */
 function resolveIdentity(given: string): string {
   const context = contextFile(given);
   return context === undefined || (existsSync(given) && !existsSync(context)) ? given : context;
 }
 
 /**
- * Opens what the setting `identity` names. A key that others can read is refused only among the contexts:
- * Kubernetes mounts secrets that way.
+ * Opens the identity file. A key that other users can read is rejected only in the contexts folder.
+ * It is allowed elsewhere, because Kubernetes mounts secrets that way.
  */
 export function openIdentityFile(given: string, refusal = invalid): IdentitySource {
   refuseUrl('identity', given);

@@ -1,10 +1,14 @@
+// Finds and explains startup settings that have no effect. Once a cluster exists, its agreed name,
+// replication factor, members and zones override a node's flags. Any mismatch is logged at startup
+// and shown in the node's status.
+
 import { clusterIdOf } from '../core/cluster/cluster-id.js';
 import type { Member } from '../core/cluster/placement.js';
 import type { Roster } from '../core/members/member-list.js';
 import type { NodeSettings } from '../maintenance/node-ports.js';
 import type { IgnoredSetting } from '../wire/messages/reports.js';
 
-/** The settings about the whole cluster that the operator has given, without defaults. */
+/** The cluster-wide settings that the operator set explicitly, without defaults. */
 export interface ExplicitSettings {
   readonly cluster?: string | undefined;
   readonly replication?: number | undefined;
@@ -17,7 +21,11 @@ type Settings = Pick<NodeSettings, 'node' | 'cluster' | 'members' | 'replication
   readonly explicit?: ExplicitSettings;
 };
 
-/** The settings of a node that have no effect, because the cluster has agreed on other values. */
+/**
+ * Returns the explicit settings that differ from the cluster's `actual` values. Each result has the
+ * `kvctl` command that would apply it ('' if there is none), and `original` says whether the
+ * cluster was created with that setting.
+ */
 export function findIgnoredSettings(
   settings: Settings,
   actual: Roster & { readonly clusterName: string; readonly clusterId: string },
@@ -44,7 +52,7 @@ export function findIgnoredSettings(
     add('replication', String(replication), fact, `kvctl cluster replication ${next}`);
   }
   if (zone !== undefined) compareZone('zone', zone, settings.node, zone);
-  // A node that waits to be added is expected to name nodes that are not members yet.
+  // A node that is waiting to join is expected to list nodes that are not members yet.
   if (zoneOf(settings.node) === undefined) return ignored;
   for (const { id, address, zone: wanted } of members) {
     // An entry without a zone only gives an address.
@@ -72,7 +80,7 @@ export function adviseOnIgnored({
   const otherwise = original
     ? 'The cluster was created with this setting, so it may also stay.'
     : 'Otherwise correct the setting.';
-  // `actual` ends with the cluster's factor.
+  // For the replication setting, the `actual` text ends with the cluster's replication factor.
   const isLowering = name === 'replication' && Number(given) < Number(/\d+$/.exec(actual)?.[0]);
   const cost = isLowering ? ', which deletes one copy of each key' : '';
   return `To change the cluster, run \`${command}\`${cost}. ${otherwise}`;

@@ -1,3 +1,7 @@
+// Determines at startup which cluster a node belongs to: its name, id, members and replication
+// factor, together called the node's "origin". The flags alone are not enough, because the
+// membership may have changed since they were written.
+
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { clusterIdOf } from '../core/cluster/cluster-id.js';
@@ -13,8 +17,9 @@ import type { NodeSettings } from '../maintenance/node-ports.js';
 import { openUnaryClient } from '../wire/client/unary-client.js';
 
 /**
- * Names the cluster and its members once they have changed. It is no entry of the store, because it
- * is needed to open the store, and must remain when a damaged one is set aside.
+ * The file in the data folder that records the origin once the membership has changed. It is not a
+ * store entry, because it is needed to open the store, and must survive when a damaged store is
+ * moved away.
  */
 const FILE_NAME = 'MEMBERS.json';
 const ASK_MS = 2_000;
@@ -24,15 +29,16 @@ type Origin = Pick<NodeSettings, 'cluster' | 'clusterId' | 'members' | 'replicat
 type Flags = NodeSettings & ExposureOptions & SeekingOptions;
 
 export interface SeekingOptions {
-  /** Ends the wait for a seed. The start then rejects. */
+  /** Cancels the wait for a seed, which makes the start fail. */
   readonly signal?: AbortSignal;
-  /** Is told why the node still waits for a seed. */
+  /** Called with the reason why the node is still waiting for a seed. */
   readonly onWaiting?: (reason: string) => void;
 }
 
 /**
- * Finds out to which cluster a node belongs. Its folder knows best, then its seeds, then its flags.
- * A node that its flags do not name as a member waits until a seed answers.
+ * Finds the node's origin. In order of precedence, it comes from the data folder, from the seeds
+ * (running nodes to contact), or from the flags. A node that its flags do not list as a member
+ * waits until a seed responds.
  */
 export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
   const { node, members, given = members, data, identity } = flags;
@@ -45,13 +51,17 @@ export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
     return saved;
   }
   const isNamed = saved === undefined && idsOf(members).includes(node);
+  // LevelDB's CURRENT file shows that the node has run before, and no saved origin overrides the
+  // flags.
   if (isNamed && existsSync(join(data, 'CURRENT'))) return flags;
-  // The members in an identity file may be those of any time, so they are asked as seeds.
-  // So are those of a node that shares no keys, because it would serve without hearing anybody.
+  // Also use the listed members as seeds, unless this node will check its list against its peers
+  // anyway. That does not apply to a list from an identity file, which may be outdated, or to a
+  // node without shared keys, which would start serving without contacting anyone.
   const meetsOthers = identity === undefined && isNamed && flags.replication > 1;
   const listed = meetsOthers ? [] : members.filter(({ id }) => id !== node);
   const seeds = [...new Set([...(flags.seeds ?? []), ...listed.map(({ address }) => address)])];
-  // A node that is alone in its list has nobody else to tell it that it has lost its data.
+  // A node that is alone in its list must wait for its seeds, because only they can tell it that
+  // the cluster has grown and that it has lost its data.
   const mayHaveGrown =
     members.length === 1 &&
     flags.trustFolder !== true &&
@@ -62,13 +72,15 @@ export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
     const [newest] = answers
       .filter((answer) => typeof answer !== 'string')
       .filter((welcome) => !isNamed || isOfFlags(welcome, flags))
-      // A node that others refuse names no address of its own. The seeds of a copied cluster may be
-      // nodes of the original, which know none of this node's addresses.
+      // Ignore a seed that lists no address for itself, which means that other nodes refuse it.
+      // Also ignore one that shares no addresses with this node's settings: if this cluster is a
+      // copy, that seed may belong to the original.
       .filter((welcome) => addressAmong(welcome.members, welcome.nodeId) !== undefined)
       .filter((welcome) => !isNamed || !areApart(given, welcome.members, node))
       .sort((a, b) => b.placementVersion - a.placementVersion);
     if (newest !== undefined) {
       const { clusterName: cluster, clusterId, replicationFactor: replication } = newest;
+      // Version 1 is the initial member list, from which the cluster id can be derived.
       const isFirst = newest.placementVersion === 1 && idsOf(newest.members).includes(node);
       if (isFirst && isNamed) return flags;
       const { address } = selfIn(flags);
@@ -86,7 +98,10 @@ export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
   }
 }
 
-/** If this fails, the next start needs the seeds or the flags of the first one. */
+/**
+ * Saves the origin in the data folder. A failure is only logged. The next start then needs seeds,
+ * or the flags of the first start.
+ */
 export function rememberOrigin(data: string, origin: Origin, log: Log): void {
   const file = join(data, FILE_NAME);
   const text = JSON.stringify(origin);
@@ -100,7 +115,10 @@ export function rememberOrigin(data: string, origin: Origin, log: Log): void {
   }
 }
 
-/** What the flags say of the node itself, whichever member list counts. */
+/**
+ * Derives the node's own address and related settings from its flags, regardless of which member
+ * list applies.
+ */
 export function selfIn({
   node,
   members,
@@ -119,7 +137,10 @@ export function selfIn({
   };
 }
 
-/** A wrong address must not draw a member into another cluster of the same name. */
+/**
+ * Returns whether a seed belongs to the cluster that the flags describe. A wrong address must not
+ * lead a member into another cluster with the same name.
+ */
 function isOfFlags(seed: Welcome, { cluster, members, replication }: Flags): boolean {
   const sharesNode = seed.members.some(({ id, address }) =>
     members.some((own) => own.id === id && own.address === address),
@@ -130,6 +151,7 @@ function isOfFlags(seed: Welcome, { cluster, members, replication }: Flags): boo
   );
 }
 
+/** Returns a seed's description of its cluster, or an error message. */
 async function describe(seed: string, { identity }: Flags): Promise<Welcome | string> {
   const client = openUnaryClient(seed, { timeoutMs: ASK_MS, identity });
   try {
@@ -142,7 +164,10 @@ async function describe(seed: string, { identity }: Flags): Promise<Welcome | st
   }
 }
 
-/** The store checks the cluster id, so a file that is damaged cannot lead a node astray. */
+/**
+ * Returns the saved origin, or undefined if the file is missing or malformed. Other corruption
+ * cannot mislead the node, because the store verifies the cluster id.
+ */
 function savedIn(data: string): Origin | undefined {
   try {
     const { cluster, clusterId, members, replication } = JSON.parse(

@@ -1,26 +1,30 @@
+// Builds the settings for exporting a node's trace spans over OTLP/HTTP, from the standard `OTEL_*`
+// environment variables and the `otlp-endpoint` setting.
+
 import { readFileSync } from 'node:fs';
 import { validateHeaderName, validateHeaderValue } from 'node:http';
 import type { Log } from '../io/ports/log.js';
 import type { OtlpSettings } from '../observe/otlp.js';
 
-/** Timers cannot wait longer. */
+/** The longest delay that Node.js timers support. */
 const MAX_MS = 2 ** 31 - 1;
 
 export interface OtlpSources {
   readonly node: string;
   readonly cluster: string;
-  /** The setting `otlp-endpoint`. It wins over the endpoints in `environment`. */
+  /** The `otlp-endpoint` setting, which overrides the endpoints in `environment`. */
   readonly otlpEndpoint?: string | undefined;
   /** Where OpenTelemetry's variables are read. */
   readonly environment?: Readonly<Record<string, string | undefined>> | undefined;
 }
 
-/** Throws if the text is not valid. */
+/** A description of the valid values, for warnings, and a function that throws on invalid text. */
 type Parse<T> = readonly [rule: string, parse: (text: string) => T];
 
 /**
- * Reads OpenTelemetry's variables. Undefined if nothing is to be exported. As the specification
- * demands, a bad value gets a warning and counts as not set. No warning quotes a value.
+ * Returns the exporter's settings, or undefined if no spans are to be exported. As the
+ * OpenTelemetry specification requires, an invalid value causes a warning and is treated as unset.
+ * Warnings never quote a value.
  */
 export function otlpSettings(sources: OtlpSources, log: Log): OtlpSettings | undefined {
   const { node, cluster, otlpEndpoint, environment = {} } = sources;
@@ -47,7 +51,8 @@ export function otlpSettings(sources: OtlpSources, log: Log): OtlpSettings | und
       (exporter && new URL('http://localhost:4318/v1/traces')));
   if (url === undefined) return undefined;
   const protocol = option('PROTOCOL', oneOf('http/json', 'http/protobuf', 'grpc'));
-  // The endpoint in the environment is then one for gRPC. The setting always names one for HTTP.
+  // With gRPC, the endpoint from the environment is unusable. The `otlp-endpoint` setting always
+  // names an HTTP endpoint.
   if (protocol === 'grpc' && !otlpEndpoint) {
     warn('no spans are exported: the OTLP protocol must be http/protobuf or http/json, not grpc');
     return undefined;
@@ -70,7 +75,8 @@ export function otlpSettings(sources: OtlpSources, log: Log): OtlpSettings | und
     everyMs: read('BSP_SCHEDULE_DELAY', whole(1, MAX_MS)) ?? 1_000,
     maxQueued,
     maxBatch: Math.min(maxQueued, read('BSP_MAX_EXPORT_BATCH_SIZE', whole(1, 1_000_000)) ?? 1_024),
-    // Every span of a node has a sampled parent, so the samplers that go by the parent keep all.
+    // A node creates spans only under a sampled parent, so the parent-based samplers keep all of
+    // them.
     ratio: sampler === 'always_off' ? 0 : (ratio ?? 1),
     resource: {
       'service.namespace': cluster,

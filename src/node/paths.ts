@@ -1,11 +1,15 @@
 import { KvError } from '../core/errors.js';
 
-/** Also `s3:/`, which joining paths makes of it, and `user@host:/`. `C:/` is a drive of Windows. */
+/**
+ * Matches a URL scheme such as `s3://`, its path-normalized form `s3:/`, and `user@host:/`. It does
+ * not match a Windows drive such as `C:/`.
+ */
 const SCHEME = /^[a-z][\w+.@-]+:\/\/?/i;
 
 /**
- * The file system would take `s3://bucket/x` for a folder named `s3:`, and nobody would notice that
- * the data never left the machine. The error shows only the scheme, as a URL may hold a password.
+ * Throws INVALID_ARGUMENT if the setting `field`, which must be a local path, is a URL. The file
+ * system would treat `s3://bucket/x` as a folder named `s3:`, and nobody would notice that the data
+ * never left the machine. The error shows only the scheme, because a URL may contain a password.
  */
 export function refuseUrl(
   field: string,

@@ -6,16 +6,19 @@ import { PeerLink, type PeerLinkOptions, type PeerLinkState } from '../wire/link
 import { askSeed } from '../wire/links/seed.js';
 import type { NodeSecurity } from '../wire/tls/node-security.js';
 
-/** Time for the last answers to arrive before a connection is closed. */
+/** How long a closing connection waits for its last responses. */
 export const FLUSH_MS = 1_000;
 
-/** What all links of a node have in common. */
+/** The options that all of a node's links share. */
 type Shared = Pick<
   PeerLinkOptions,
   'selfId' | 'facts' | 'limits' | 'faults' | 'clock' | 'timers' | 'random'
 >;
 
-/** The gRPC connections of a node to the other members, and to seeds. */
+/**
+ * Manages a node's outgoing gRPC connections (links) to other members and to seeds. The returned
+ * `ports` are the callbacks through which the node opens, redirects and releases them.
+ */
 export function createPeerLinks(shared: Shared, security: NodeSecurity | undefined, log: Log) {
   const links: PeerLink[] = [];
   const seeding = new AbortController();
@@ -32,6 +35,7 @@ export function createPeerLinks(shared: Shared, security: NodeSecurity | undefin
     links.push(link);
     return link;
   };
+  // Closes a peer's link, and returns the reason of its last state.
   const release = (peer: Peer): string | undefined => {
     const [link] = links.splice(links.indexOf(peer as PeerLink), 1);
     const reason = link?.state.reason;
@@ -39,7 +43,7 @@ export function createPeerLinks(shared: Shared, security: NodeSecurity | undefin
     return reason;
   };
   return {
-    /** Changes with the member list. */
+    /** The current links. This array is updated in place when the member list changes. */
     all: links as readonly PeerLink[],
     ports: {
       peerTo,
@@ -59,7 +63,10 @@ export function createPeerLinks(shared: Shared, security: NodeSecurity | undefin
   };
 }
 
-/** Logs once that a peer is lost, and once that it is back, but not each attempt in between. */
+/**
+ * Returns a state listener that logs when a peer is lost or reconnects, but not each attempt in
+ * between. It also calls `events.onConnected`.
+ */
 function reportChanges(log: Log, nodeId: string, address: () => string, events: PeerEvents) {
   let last: PeerLinkState['kind'] | undefined;
   return ({ kind, reason }: PeerLinkState): void => {

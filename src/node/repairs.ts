@@ -1,3 +1,7 @@
+// Connects a node's repair machinery to its operator API. It provides the handlers that verify and
+// repair replicas on request, and builds the gossip, hint and anti-entropy sections of the node's
+// status.
+
 import { hash32 } from '../core/records/hash.js';
 import { countPartitions } from '../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../core/cluster/placement.js';
@@ -17,10 +21,10 @@ import type {
 } from '../wire/messages/reports.js';
 import { sum } from '../observe/histogram.js';
 
-/** How long a repair that an operator asked for keeps trying busy nodes. */
+/** How long an operator's repair or verification keeps retrying busy nodes. */
 const REPAIR_WITHIN_MS = 10 * 60_000;
 
-/** What operators can ask a node to do: compare replicas, and repair differences. */
+/** Creates the handlers for operators' requests to compare replicas and repair differences. */
 export function repairsOf(node: Node, clock: Clock): NodeRepairs {
   const { nodeId } = node.welcome();
   return {
@@ -68,6 +72,8 @@ export function repairsOf(node: Node, clock: Clock): NodeRepairs {
     checkDisk: (signal, onProgress) => node.replica.checkDisk(signal, onProgress),
     acceptLoss: (...args) => node.maintenance.recordRepair.acceptLoss(...args),
 
+    // Reports this node's repair state for one key: the replicas with pending hints, the
+    // partition's tombstone GC horizon, and the latest anti-entropy comparisons.
     local(key) {
       const partition = partitionOf(hash32(key));
       const replicas = node.replicasOf(partition).filter((id) => id !== nodeId);
@@ -83,6 +89,7 @@ export function repairsOf(node: Node, clock: Clock): NodeRepairs {
   };
 }
 
+/** Reports the gossip status of each other member, and for how long it has had that status. */
 export function beliefReports(node: Node): BeliefReport[] {
   return node.connections.gossip
     .beliefs()
@@ -90,6 +97,9 @@ export function beliefReports(node: Node): BeliefReport[] {
     .map((belief) => ({ ...belief, forMs: Math.round(belief.forMs) }));
 }
 
+/**
+ * Reports the hints that are pending for each node (`owed`), and the delivered and dropped counts.
+ */
 export function hintsReport(node: Node): HintsReport {
   const { hinted, delivered, dropped } = node.replica.hints.status();
   return {
@@ -113,7 +123,10 @@ export function repairStatus(node: Node, clock: Clock): RepairStatusReport {
   };
 }
 
-/** The last comparison with each peer that shares a partition. Others are never compared. */
+/**
+ * Reports the last anti-entropy comparison with each peer. It omits peers that share no partition
+ * and were never compared.
+ */
 export function dueRounds(node: Node, clock: Clock): RoundReport[] {
   const sharesWith = (peer: string) => countPartitions(node.connections.sharedWith(peer)) > 0;
   return roundsOf(node, clock).filter(({ peer, result }) => result !== 'never' || sharesWith(peer));
@@ -125,6 +138,9 @@ function roundsOf(node: Node, clock: Clock): RoundReport[] {
   );
 }
 
+/**
+ * Converts a comparison into its report. The result 'mended' means that differences were repaired.
+ */
 function roundReport(comparison: PeerComparison, nowMs: number): RoundReport {
   const { nodeId: peer, endedWallMs, durationMs, reason, differing, bytes } = comparison;
   if (endedWallMs === undefined) {

@@ -12,11 +12,12 @@ interface Restartable {
 }
 
 /**
- * Runs a node, and starts it again inside its process whenever it finds its store damaged. A start
- * knows what to do about that: it mends the store, or sets it aside and has the node rebuilt. If
- * it can do neither, it is tried again until the node is stopped.
+ * Runs a node, and restarts it within the process whenever it finds its store damaged. Startup
+ * handles the damage: it repairs the store, or moves it away so that the node is rebuilt from its
+ * peers. If a restart fails, it is retried until the node is stopped.
  *
- * `start` gets a signal for all starts but the first, which rejects as usual.
+ * Only restarts pass a `signal` to `start`. A failure of the first start is not retried, and
+ * rejects this call.
  */
 export async function restartAfterDamage<Node extends Restartable>(
   log: Log,
@@ -24,7 +25,7 @@ export async function restartAfterDamage<Node extends Restartable>(
 ): Promise<Node> {
   const stopping = new AbortController();
   const { signal } = stopping;
-  /** A new controller for each start. It is aborted with the reason of the damage. */
+  /** Each start has its own controller, which is aborted with a description of the damage. */
   let damage = new AbortController();
   /** Why the node is down; undefined while it runs. */
   let problem: string | undefined;

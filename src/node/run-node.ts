@@ -1,3 +1,7 @@
+// Starts and stops a complete node on real I/O. It locks the data folder, determines the node's
+// cluster, creates the node, and serves it over gRPC. `kvctl serve`, embedded nodes and the test
+// store all use it.
+
 import { clusterIdOf } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
 import { systemClock, type Clock } from '../io/ports/clock.js';
@@ -51,15 +55,18 @@ import {
 import { warnOfFewReplicas } from './settings.js';
 
 export interface NodeOptions extends NodeSettings, ExposureOptions, SeekingOptions, OtlpSources {
-  /** Compared with the actual values of the cluster. Default: none. */
+  /**
+   * The cluster-wide settings that the operator set, to warn if they differ from the cluster's.
+   * Default: none.
+   */
   readonly explicit?: ExplicitSettings;
   /** For tests. Default: {@link CONNECTION_LIMITS}. */
   readonly connectionLimits?: ConnectionLimits;
-  /** For the test store: its own clock and store, and the faults that it sets. */
+  /** Set by the in-memory test store, to replace the clock, the storage and the fault injection. */
   readonly replaced?: { clock: Clock; opener: StoreOpener; faults: InjectedFaults };
-  /** How long `stop` waits for requests in progress. */
+  /** How long `stop` waits for requests in flight. */
   readonly graceMs: number;
-  /** For tests and demonstrations: the Admin service may cut this node off and set its clock. */
+  /** For tests and demos: lets the Admin service partition this node and skew its clock. */
   readonly unsafeFaults: boolean;
 }
 
@@ -69,7 +76,10 @@ export interface RunningNode {
   /** The `host:port` that it listens on. */
   readonly endpoint: string;
   status(): Promise<NodeStatusReport>;
-  /** Answers requests in progress, for up to `graceMs`, and closes everything. May be repeated. */
+  /**
+   * Waits up to `graceMs` for requests in flight, and closes everything. It is safe to call
+   * repeatedly.
+   */
   stop(): Promise<void>;
 }
 
@@ -87,7 +97,7 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
   });
   try {
     const node = await restartAfterDamage(output, (onDamage, signal) => {
-      // The operator has vouched for the folder as it was at the start, not for later damage.
+      // `trustFolder` applies only to the first start. The operator did not vouch for later damage.
       const again = signal && { trustFolder: false, signal };
       return startOnce({ ...options, ...again }, output, { lock, onDamage });
     });
@@ -103,12 +113,13 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
   }
 }
 
-/** What a node on a real disk is given. After `onDamage` it must be stopped and started again. */
+/** The extra inputs of a node on a real disk. After `onDamage`, the node must be restarted. */
 interface Disk {
   readonly lock: FolderLock;
   readonly onDamage: (reason: string) => void;
 }
 
+/** Starts the node and its server once, without restarting after damage. */
 async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promise<RunningNode> {
   const revocations = new Revocations();
   const { clock: base = systemClock, faults = new InjectedFaults() } = options.replaced ?? {};
@@ -123,8 +134,8 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   const origin = options.replaced ? options : await findOrigin(options, log);
   const { cluster, members, replication } = origin;
   const limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: options.maxValueBytes };
-  // Links are made, and may greet, before `createNode` returns. The introduction that follows a
-  // greeting compares the features again.
+  // Links may connect before `createNode` returns the real features. The placeholder is safe,
+  // because the node-to-node handshake that follows compares the features again.
   let features: Pick<Features, 'needs'> = NO_FEATURES;
   const facts: ClusterFacts = {
     clusterName: cluster,
@@ -159,6 +170,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
         const wasMember = isMember;
         isMember = list.members.some(({ id }) => id === options.node);
         if (wasMember && !isMember) onLeft?.();
+        // Save the member list only if the flags no longer determine it.
         if (options.replaced || (list.version <= 1 && origin.clusterId === undefined)) return;
         const roster = { members: list.members, replication: list.replication };
         rememberOrigin(options.data, { cluster, clusterId: facts.clusterId, ...roster }, log);
@@ -188,7 +200,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       identity: identityReport(),
       folderProblem: folder.problem,
       trustFolder: options.trustFolder === true,
-      // A test store sets faults itself, and nobody has given it the flag.
+      // The test store enables faults internally, which is not an operator's choice to report.
       unsafeFaults: options.unsafeFaults && options.replaced === undefined,
       limited,
       ignoredSettings: ignoredSettingsOf(options, node),
@@ -228,7 +240,8 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
     await node.stop(0);
     throw error;
   }
-  // SDKs of release 0.1.0 read the member list only when they connect.
+  // When this node leaves the cluster, make its clients reconnect. SDKs of release 0.1.0 read the
+  // member list only when they connect.
   onLeft = () => server.drainClients();
   observer.start({ server, comparisons: () => dueRounds(node, clock) });
   const stopTasks = [
@@ -240,9 +253,10 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
 
   const stop = async (): Promise<void> => {
     for (const stopTask of stopTasks) stopTask?.();
-    // Clients get their answers first. The replica serves its peers until the server is closed.
+    // Finish client requests first. The replica keeps serving its peers until the server closes.
     await node.coordinator.drain(options.graceMs);
-    // All requests have ended. Calls that only watch health must not delay the stop.
+    // All requests have finished, so use a short grace period. Health watch streams must not delay
+    // the stop.
     await server.close(Math.min(options.graceMs, FLUSH_MS));
     await links.close();
     await node.stop(0);
@@ -275,7 +289,10 @@ function warnOfSettings(options: NodeOptions, node: Node, log: Log): void {
   if (fewReplicas !== undefined) log.warn({ event: 'cluster.few-replicas' }, fewReplicas);
 }
 
-/** LevelDB. `made` gives the node once it runs; until then, its start deals with damage. */
+/**
+ * Creates the LevelDB opener, which reports damage to `onDamage`. `getNode` returns undefined
+ * during startup, which handles damage itself.
+ */
 function openerOf(
   { data, memory }: NodeOptions,
   { lock, onDamage }: Disk,
@@ -283,7 +300,8 @@ function openerOf(
   made: () => Node | undefined,
 ): StoreOpener {
   const damaged = (reason: string): void => {
-    // The trees may have been computed from damaged bytes, so the stop must not save them.
+    // The hash trees may have been computed from damaged data, so clear them before the stop saves
+    // them.
     made()?.replica.trees.clear();
     onDamage(reason);
   };
@@ -316,7 +334,8 @@ function createObserver(options: NodeOptions, clock: Clock, output: Log): Observ
     nodeId: options.node,
     release: RELEASE,
     otlp: otlpSettings(options, output),
-    // A test store that sets its clock forward has not been slow.
+    // Measure durations with the real monotonic clock, so that advancing a test store's clock does
+    // not look like latency.
     clock: { ...systemClock, wallMs: () => clock.wallMs() },
     log: output,
   });
@@ -336,7 +355,9 @@ function createSecurity(
   });
 }
 
-/** Counts in `limited` what the rate limits refuse. */
+/**
+ * Creates the server's access control. It counts rate-limited calls by role in `rateLimitedByRole`.
+ */
 function accessControlOf(
   node: Node,
   { revocations, audit }: Pick<AccessControl, 'revocations' | 'audit'>,

@@ -27,27 +27,29 @@ export interface ServerOptions
     Omit<ClusterServiceOptions, 'nodeId' | 'guard' | 'copies'>,
     Pick<GrpcServerOptions, 'listen' | 'security' | 'links' | 'mayForwardTo' | 'memory' | 'log'>,
     Pick<PeerChannelOptions, 'needs' | 'isListed'> {
-  /** The roles of those who connect with TLS. */
+  /** Role-based access control for callers that connect with TLS. */
   readonly access?: AccessControl | undefined;
   readonly coordinator: Coordinator;
-  /** Absent: calls are passed on as they came, and nothing is recorded. */
+  /** Records metrics and traces of calls. If absent, nothing is recorded. */
   readonly observer?: Observer;
   /** This node's own replica. */
   readonly replica: Peer & FrameSender;
-  /** Default: no size is known. */
+  /** Looks up the sizes of stored records. By default, no size is known. */
   readonly sizes?: RecordSizes;
 }
 
 /**
- * Connects a node to gRPC: clients to the coordinator, other nodes to the replica. The health
- * service reports NOT_SERVING until `setServing` is called. Throws UNAVAILABLE if the address
- * can't be used.
+ * Starts a node's gRPC server, which routes client calls to the coordinator and peer calls to the
+ * local replica. The health service reports NOT_SERVING until `setServing` is called. Throws
+ * UNAVAILABLE if the address cannot be used.
  */
 export async function startServer(options: ServerOptions): Promise<GrpcServer> {
   const { coordinator, replica, welcome, observer, access, log, sizes = NO_SIZES } = options;
   const faults = options.faults ?? NO_FAULTS;
+  // Lets operators inspect each replica's copy of a key.
   const copies = (key: Uint8Array, deadlineMs: number) => coordinator.explain(key, deadlineMs);
   const { nodeId } = welcome();
+  // Builds the services for one guard, which decides what a caller is authorized to do.
   const servicesFor = (guard: Guard): Services => {
     const guarded = new GuardedBackend(coordinator, guard, welcome);
     const backend = observer === undefined ? guarded : new ObservedBackend(guarded, observer);

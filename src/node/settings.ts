@@ -1,3 +1,6 @@
+// Defines a node's settings, with their help texts, validation and defaults. Both `kvctl serve` and
+// the embedded `startNode` build their configuration here.
+
 import * as v from 'valibot';
 import { parseHostPort, type HostPort } from '../core/cluster/host-port.js';
 import { MAX_REPLICATION } from '../core/members/member-list.js';
@@ -25,7 +28,10 @@ export interface Setting {
   readonly help: string;
 }
 
-/** Each setting with the placeholder of its value, if it takes one, and its help. */
+/**
+ * Maps each setting's name, followed by the placeholder for its value if it takes one, to its help
+ * text.
+ */
 const HELP = {
   'identity FILE':
     "this node's identity file, from `kvctl cert init`; enables TLS and supplies cluster, node and members",
@@ -148,9 +154,12 @@ export type SettingName = keyof typeof schemas;
 
 /** Where the settings of a node come from: a command line, or the options of a program. */
 export interface SettingSource {
-  /** The value as it was given, and what errors call it. Undefined if it is not set. */
+  /**
+   * Returns the raw value, and the name of its source for error messages. Returns undefined if it
+   * is not set.
+   */
   find(setting: SettingName): { readonly value: unknown; readonly origin: string } | undefined;
-  /** What to say of a required setting that is not set. */
+  /** Returns the error text for a required setting that is not set. */
   whenMissing(setting: SettingName): string;
   openIdentity(given: string): IdentitySource;
   readonly isTerminal: boolean;
@@ -163,7 +172,9 @@ export function camelCase(setting: string): string {
   return setting.replaceAll(/-(.)/g, (_, letter: string) => letter.toUpperCase());
 }
 
-/** Throws INVALID_ARGUMENT with `origin`, which says where the value came from. */
+/**
+ * Validates and parses one value. Throws INVALID_ARGUMENT, naming `origin` as the value's source.
+ */
 export function parseSetting<K extends SettingName>(
   setting: K,
   value: unknown,
@@ -175,8 +186,8 @@ export function parseSetting<K extends SettingName>(
 }
 
 /**
- * Checks the settings, and adds the defaults. For an invalid value, throws INVALID_ARGUMENT with
- * where the value came from, and what is allowed.
+ * Validates the settings and applies the defaults. For an invalid value, throws INVALID_ARGUMENT
+ * with the value's source and the allowed values.
  */
 export function configFrom(source: SettingSource): NodeConfig {
   const values: Record<string, unknown> = {};
@@ -192,6 +203,8 @@ function complete(values: Values, source: SettingSource) {
     throw invalidArgument(setting, source.whenMissing(setting));
   };
   const identity = values.identity === undefined ? undefined : source.openIdentity(values.identity);
+  // An identity file supplies defaults: the certificate's subject (`holder`), the members, and the
+  // cluster's initial members (`founders`) if nodes were added later.
   const { holder, members: listed, founders } = identity?.identity ?? {};
   if (holder !== undefined && holder.role !== NODE_ROLE)
     throw new KvError(
@@ -210,7 +223,8 @@ function complete(values: Values, source: SettingSource) {
     const known = members.map(({ id }) => id).join(', ');
     throw new KvError('INVALID_ARGUMENT', `node: "${node}" is not in the member list (${known})`);
   }
-  // Nodes that were added to an identity file are no first members, but can be asked as seeds.
+  // Nodes that were added to an identity file later are not initial members, but can serve as
+  // seeds.
   const hasGrown = values.members === undefined && founders !== undefined;
   const others = hasGrown ? members.filter(({ id }) => id !== node) : [];
   const explicit: ExplicitSettings = {
@@ -226,7 +240,9 @@ function complete(values: Values, source: SettingSource) {
     members: hasGrown
       ? parseSetting('members', founders, 'founders in the identity file')
       : members,
+    // The members as this node's settings list them, including any that were added later.
     given: members,
+    // This node's address and zone, if they come from its identity file.
     certified: values.members === undefined ? self : undefined,
     seeds: values.seeds ?? others.map((member) => member.address),
     replication: values.replication ?? 3,
@@ -271,7 +287,10 @@ function wholeNumber(min: number, max: number) {
   );
 }
 
-/** In bytes; NaN if it is no size. As in Kubernetes, M is 1000², and Mi is 1024². */
+/**
+ * Parses a size into bytes, or returns NaN if it is invalid. As in Kubernetes, M is 1000² and Mi is
+ * 1024².
+ */
 function parseSize(text: string): number {
   const [, amount, unit = ' ', binary] = SIZE.exec(text) ?? [];
   return Math.round(Number(amount) * (binary ? 1024 : 1000) ** ' kmg'.indexOf(unit.toLowerCase()));
@@ -290,7 +309,7 @@ function allDistinct(items: readonly string[]): boolean {
   return new Set(items).size === items.length;
 }
 
-/** A warning if keys have two replicas, which tolerates no failure. Undefined: no warning. */
+/** Returns a warning if each key has exactly two replicas, which tolerates no failure. */
 export function warnOfFewReplicas(members: number, replication: number): string | undefined {
   if (Math.min(members, replication) !== 2) return undefined;
   return 'each key has only 2 replicas, and a majority of 2 is 2. So while one node is down, writes and QUORUM reads of its keys fail. With 3 nodes and 3 replicas, one node may be down';

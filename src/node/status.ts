@@ -1,3 +1,6 @@
+// Builds the report behind `kvctl node status` by collecting state from all of a node's components.
+// The health check shares some of its helpers.
+
 import { ACCESS_KEY } from '../core/access/access-record.js';
 import { hexOf } from '../core/bytes.js';
 import { hasRegionalQuorum, isCutOff } from '../core/cluster/fault-tolerance.js';
@@ -29,6 +32,7 @@ import { needsOperator } from '../replica/membership/introduced-peer.js';
 import type { Observer } from '../observe/observer.js';
 
 export interface StatusSources {
+  /** The caller's options, which select the sections to include. */
   readonly asked: StatusAsked;
   readonly node: Node;
   readonly observer: Observer;
@@ -45,11 +49,11 @@ export interface StatusSources {
   readonly trustFolder: boolean;
   readonly unsafeFaults: boolean;
   readonly ignoredSettings: readonly IgnoredSetting[];
-  /** By role: how many calls its rate limit has refused, and when the last one. */
+  /** For each role, how many calls its rate limit has rejected, and the time of the last one. */
   readonly limited: ReadonlyMap<string, { readonly calls: number; readonly atMs: number }>;
 }
 
-/** The status of a node, for operators. It is gathered only when asked for. */
+/** Collects the node's status. Nothing is cached or computed in advance. */
 export async function reportStatus(sources: StatusSources): Promise<NodeStatusReport> {
   const { node, links, faults, clock } = sources;
   const { nodeId, clusterName, clusterId, clusterIdentity = '' } = node.welcome();
@@ -92,8 +96,8 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       commitWaiting: replica.waiting,
     },
     hlc: node.replica.hlc.latest,
-    // `offsetMs` of the watch is how far ahead the median is; people expect how far ahead the node
-    // is. `0 - x` avoids -0.
+    // The clock watch reports how far the peers' median is ahead of this node, but operators expect
+    // the opposite sign. `0 - x` avoids -0.
     offsetMs: 0 - node.watch.offsetMs(),
     driftRefusals: counters.driftRefusals + replica.driftRefusals,
     commitCounter: replica.commitCounter,
@@ -146,12 +150,18 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
   };
 }
 
-/** Whether the node must turn away all who have an identity, because it knows no rules yet. */
+/**
+ * Returns whether the node must reject all authenticated callers because it has not loaded the
+ * access roles yet.
+ */
 export function lacksRoles({ access }: Node): boolean {
   return access !== undefined && access.roles === undefined;
 }
 
-/** Undefined if the node is a member, and serves all partitions that the list gives it. */
+/**
+ * Returns the node's state if it was removed, is still copying its partitions, or is joining.
+ * Returns undefined for a member that serves all its partitions.
+ */
 export function memberStateOf({
   replica,
   reconfiguration,
@@ -166,6 +176,7 @@ export function memberStateOf({
     : undefined;
 }
 
+/** Summarizes the stored data. The key count excludes tombstones and the internal access record. */
 function contentsOf(
   status: Awaited<ReturnType<Node['replica']['status']>>,
   node: Node,
@@ -180,6 +191,7 @@ function contentsOf(
   return { keys, tombstones, liveBytes: live, deadBytes: storeBytes - live };
 }
 
+/** Determines the node's overall state. The first condition that applies wins. */
 function stateOf({
   node,
   isStopping,
@@ -220,7 +232,10 @@ function peerReport(link: PeerLink, node: Node): PeerStatusReport {
   };
 }
 
-/** `connected` means that requests are sent to the peer. */
+/**
+ * Determines a peer's state. 'connected' means that requests are sent to it, and 'tripped' means
+ * that it is skipped because it stopped responding.
+ */
 function peerState(
   { nodeId, address, state }: PeerLink,
   node: Node,

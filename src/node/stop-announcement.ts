@@ -1,17 +1,22 @@
 import type { Clock } from '../io/ports/clock.js';
 import type { StopIntent } from '../wire/messages/reports.js';
 
-/** An intent expires so that a caller that died, or never stopped the node, blocks nobody for long. */
+/**
+ * Announcements expire, so that a caller that crashed or never stopped the node does not block
+ * others for long.
+ */
 export const STOP_INTENT_TTL_MS = 30_000;
 
 /**
- * Holds what `kvctl cluster prepare-stop` announced: the intent of this node, and which other members
- * were given their turn. The node only reports both in its status, where other callers read them.
+ * Stores the announcements with which `kvctl cluster prepare-stop` coordinates planned node stops:
+ * whether this node is waiting to stop or is stopping (its "intent"), and which other members were
+ * cleared to stop. The node does not act on them. It only reports them in its status, where other
+ * `prepare-stop` callers read them.
  */
 export class StopAnnouncement {
   #intent: StopIntent = 'none';
   #expiresAtMs = 0;
-  /** When the turn of each member expires. */
+  /** For each member that was cleared to stop, when that clearance expires. */
   readonly #turns = new Map<string, number>();
 
   constructor(private readonly clock: Pick<Clock, 'monotonicMs'>) {}
@@ -25,7 +30,10 @@ export class StopAnnouncement {
     return [...this.#turns].filter(([, expiresAtMs]) => nowMs < expiresAtMs).map(([id]) => id);
   }
 
-  /** Records that a member was given its turn. Its own intent is gone once it has stopped. */
+  /**
+   * Records that another member was cleared to stop. Its peers must remember this, because its own
+   * intent is lost once it has stopped.
+   */
   recordTurn(peerId: string): void {
     this.#turns.set(peerId, this.clock.monotonicMs() + STOP_INTENT_TTL_MS);
   }

@@ -6,19 +6,27 @@ import { Slowest } from './recent.js';
 import type { OpenSpan } from './spans.js';
 import type { Stopwatch } from './stopwatch.js';
 
+/** How many of each minute's slowest commits are retained. */
 const COMMITS_PER_MINUTE = 32;
 const SLOW_SYNC_MS = 500;
 
-/** Times the group commits and the reads of a replica. */
+/**
+ * Times a replica's disk reads and group commits, for metrics, traces and the slow request report.
+ * A group commit stores a batch of writes, in three phases: waiting in the queue, looking up the
+ * existing records, and writing with one disk sync. All times are monotonic clock readings.
+ */
 export class DiskLog implements DiskMeter {
   readonly slowest = new Slowest<LoggedCommit>(COMMITS_PER_MINUTE);
   readonly #wait = new Histogram();
   readonly #lookup = new Histogram();
   readonly #sync = new Histogram();
   readonly #reads = new Histogram();
-  /** Since when work waits for the next commit. */
+  /** When work was first queued for the next commit, or undefined if none has been. */
   #waitingMs: number | undefined;
-  /** The commit that runs, or else the last one. */
+  /**
+   * The running commit, or else the last one. While a commit runs, `endedMs` is below
+   * `startedAtMs`.
+   */
   readonly #commit = { queuedMs: 0, beganMs: 0, lookedUpMs: 0, endedMs: 0, writes: 0 };
   /** The start time of the most recently finished read. */
   #readBeganMs = 0;
@@ -35,7 +43,8 @@ export class DiskLog implements DiskMeter {
   began(writes: number): void {
     const commit = this.#commit;
     commit.beganMs = this.stopwatch.nowMs();
-    // If nothing new has come, these are writes for which the last group had no room.
+    // If no new work was queued, these writes did not fit into the previous commit, so they keep
+    // its queue time.
     commit.queuedMs = this.#waitingMs ?? commit.queuedMs;
     commit.writes = writes;
     this.#waitingMs = undefined;
@@ -73,7 +82,10 @@ export class DiskLog implements DiskMeter {
     return reading;
   }
 
-  /** Adds the phases of its commit, if any, to a write or promise that is being answered. */
+  /**
+   * Adds the phases of the last commit to the span of a write or Paxos prepare that is finishing.
+   * Does nothing unless that commit both started and ended during the span.
+   */
   explainWrite(span: OpenSpan): void {
     const { beganMs, lookedUpMs, endedMs, writes } = this.#commit;
     if (beganMs < span.beganMs || endedMs < beganMs) return;
@@ -84,8 +96,8 @@ export class DiskLog implements DiskMeter {
   }
 
   /**
-   * Notes where a read that is being answered came from. A read from memory ends before any disk
-   * read that began after it, so the start times tell them apart.
+   * Marks the span of a finishing read as served from disk or from memory. A read from memory ends
+   * before any disk read that started after it, so the start times distinguish the two.
    */
   explainRead(span: OpenSpan): void {
     span.texts['quorate.read.from'] = this.#readBeganMs >= span.beganMs ? 'disk' : 'memory';

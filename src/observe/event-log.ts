@@ -1,3 +1,6 @@
+// Wraps a node's logger to rate-limit repeated lines, and to retain the most recent lines, which
+// operators can fetch with the Events RPC.
+
 import type { Clock } from '../io/ports/clock.js';
 import type { Log, LogFields } from '../io/ports/log.js';
 import type { LoggedEvent } from '../wire/messages/reports.js';
@@ -9,20 +12,23 @@ const LINES_PER_WINDOW = 5;
 const ERRORS_PER_WINDOW = 50;
 const WINDOW_MS = 10_000;
 
-/** The recent lines of one event about one peer. */
+/** The rate limit state for one combination of event and peer. */
 interface Window {
   endsMs: number;
   written: number;
   leftOut: number;
-  /** The text of the last line if that was an error, and how often it came in a row. */
+  /** The text of the last line if it was an error, and otherwise ''. */
   error: string;
+  /**
+   * How many consecutive lines have had this `error` value. For non-errors, it counts every line.
+   */
   repeats: number;
 }
 
 /**
- * A log that remembers its last lines. It writes at most 5 lines in 10 s for each event and peer.
- * The next line says in `times` how many were left out. Errors may take up to 50 lines if their
- * texts differ. Debug and audit lines only pass through.
+ * A log that writes at most 5 lines per 10 seconds for each event and peer. The next line that it
+ * writes reports in `times` how many were suppressed. Errors may use up to 50 lines if their texts
+ * differ. Debug and audit lines pass through, and are neither limited nor retained.
  */
 export class EventLog implements Log {
   readonly #ring = new Ring<LoggedEvent>(KEPT_LINES);
@@ -56,7 +62,7 @@ export class EventLog implements Log {
     else this.output.always(named, message);
   }
 
-  /** The oldest first. */
+  /** Returns the retained lines, oldest first. */
   list(): LoggedEvent[] {
     return this.#ring.list();
   }
@@ -77,7 +83,10 @@ export class EventLog implements Log {
     });
   }
 
-  /** How many lines were left out before this one; undefined if it is left out itself. */
+  /**
+   * Applies the rate limit. Returns undefined to suppress this line, and otherwise how many lines
+   * were suppressed before it.
+   */
   #admit(subject: string, error: string): number | undefined {
     const nowMs = this.clock.monotonicMs();
     let window = this.#windows.get(subject);

@@ -1,6 +1,12 @@
+// The latency histogram that nodes record, and the functions with which `kvctl` computes statistics
+// from the reported counts (`Durations`).
+
 import type { Durations } from '../wire/messages/reports.js';
 
-/** Upper bounds: 0.25 ms, doubled up to 8.192 s. They never change, so that all nodes add up. */
+/**
+ * The buckets' upper bounds, doubling from 0.25 ms to 8.192 s. One more bucket holds all larger
+ * values. The bounds must never change, so that the histograms of all nodes can be added up.
+ */
 export const BUCKETS_MS = Array.from({ length: 16 }, (_, at) => 0.25 * 2 ** at);
 
 export class Histogram {
@@ -8,6 +14,7 @@ export class Histogram {
   #sumMs = 0;
 
   observe(ms: number): void {
+    // The bucket is ceil(log2(ms / 0.25)), computed by counting leading zeros.
     const bucket = ms <= 0.25 ? 0 : ms > 8_192 ? 16 : 32 - Math.clz32(Math.ceil(ms * 4) - 1);
     (this.#counts[bucket] as number)++;
     this.#sumMs += ms;
@@ -22,7 +29,10 @@ export function sum(numbers: readonly number[]): number {
   return numbers.reduce((total, each) => total + each, 0);
 }
 
-/** The sum of the histograms `now`, minus the sum of those `before`. */
+/**
+ * Returns what was observed between two readings: the sum of the histograms `now`, minus the sum of
+ * those `before`.
+ */
 export function deltaOf(before: readonly Durations[], now: readonly Durations[]): Durations {
   const grown = (pick: (of: Durations) => number) => sum(now.map(pick)) - sum(before.map(pick));
   return {
@@ -31,12 +41,15 @@ export function deltaOf(before: readonly Durations[], now: readonly Durations[])
   };
 }
 
-/** 0 if nothing was observed. */
+/** Returns the mean, or 0 if nothing was observed. */
 export function meanMs({ counts, sumMs }: Durations): number {
   return sumMs / Math.max(sum(counts), 1);
 }
 
-/** Interpolated within its bucket, as Prometheus does. Undefined if nothing was observed. */
+/**
+ * Estimates a quantile (0 to 1) by interpolating within its bucket, as Prometheus does. Returns
+ * undefined if nothing was observed.
+ */
 export function quantileMs({ counts }: Durations, share: number): number | undefined {
   let rank = sum(counts) * share;
   for (const [at, count] of counts.entries()) {

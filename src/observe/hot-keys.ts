@@ -1,22 +1,31 @@
+// Finds the keys that a node's clients request most often, for its slow request report.
+
 import { hash32 } from '../core/records/hash.js';
 import type { SlowResponse } from '../wire/messages/reports.js';
 
-/** A prime: if a client cycles through a few keys, the samples must not all hit the same one. */
+/**
+ * One request in this many is sampled. It is prime, so that if a client cycles through a few keys,
+ * the samples do not all hit the same one.
+ */
 const SAMPLE_EVERY = 61;
 const TABLE_SIZE = 64;
 const KEY_BYTES = 64;
 
-/** Copies the beginning of a key. Reports show no more than that. */
+/** Copies the first bytes of a key, which is as much as reports show. */
 export function keptKey(key: Uint8Array): Uint8Array {
   return new Uint8Array(key.subarray(0, KEY_BYTES));
 }
 
 /**
- * Finds frequent keys in a sample of the requests (Misra and Gries, Finding Repeated Elements,
- * 1982). A count is too low by at most 1/65 of the sample.
+ * Counts frequent keys in a sample of the requests, in constant memory (Misra and Gries, Finding
+ * Repeated Elements, 1982). When a new key finds the table full, all counts are decremented, and
+ * keys that reach zero are evicted. A count is therefore too low by at most 1/65 of the sample.
  */
 export class HotKeys {
-  /** By the hash of the key. A key is copied only when it comes again, which most never do. */
+  /**
+   * The counts by key hash. A key is copied only when it is sampled again, which most keys never
+   * are.
+   */
   readonly #table = new Map<number, { key: Uint8Array | undefined; count: number }>();
   #untilSample = SAMPLE_EVERY;
   #sampled = 0;

@@ -8,6 +8,7 @@ import type { EndedRequest, RequestLog } from './request-log.js';
 import type { OpenSpan, Spans } from './spans.js';
 import type { Stopwatch } from './stopwatch.js';
 
+/** The operation name under which each kind of paged request is reported. */
 const PAGE_OPERATIONS = {
   scan: 'scan',
   watch: 'changes',
@@ -23,7 +24,10 @@ interface Records {
   readonly spans: Spans;
 }
 
-/** Passes the requests of clients on, and records how each one ends. */
+/**
+ * Wraps the backend that executes a node's client requests. It forwards each request, and records
+ * its latency, result and key, plus a span if the request carries a trace parent.
+ */
 export class ObservedBackend implements KvBackend {
   constructor(
     private readonly backend: KvBackend,
@@ -31,12 +35,14 @@ export class ObservedBackend implements KvBackend {
   ) {}
 
   execute(operation: KvOperation): void {
+    // The SDK's health probes are excluded from all statistics.
     if (operation.options.probe && operation.kind === 'get') return this.backend.execute(operation);
     const { requests, hotKeys } = this.records;
     const timed = requests.timedFromNow();
     const passed = operation.options.traceparent.length === 0 ? operation : this.#traced(operation);
     hotKeys.count(operation.key);
-    // A request that is refused at once has no duration.
+    // The meter is notified of the response. A request that is rejected synchronously gets no
+    // duration, so the timed meter is set only after `execute` returns.
     passed.meter = requests.untimed;
     this.backend.execute(passed);
     passed.meter = timed;
@@ -49,6 +55,7 @@ export class ObservedBackend implements KvBackend {
   async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer> {
     const { stopwatch, requests } = this.records;
     const kind = PAGE_OPERATIONS[request.kind];
+    // Long polls and snapshot holds wait by design, so their duration is not recorded.
     const waitsOnPurpose =
       kind === 'changes' || (request.kind === 'snapshot' && request.step === 'hold');
     const beganMs = waitsOnPurpose ? undefined : stopwatch.sharedMs();
@@ -77,7 +84,11 @@ export class ObservedBackend implements KvBackend {
     return span;
   }
 
-  /** The span needs a receipt. The client gets it only if it asked, or with an error. */
+  /**
+   * Returns a copy of the operation that records a span. The span needs a receipt (the list of
+   * replica responses), so the copy always requests one. The client receives it only if it asked
+   * for one, or with an error.
+   */
   #traced(operation: KvOperation): KvOperation {
     const { kind, key, record, options, fresh, deadlineMs } = operation;
     const span = this.#spanOf(kind, options);

@@ -1,3 +1,6 @@
+// The root of a node's observability. `Observer` owns the node's metrics, spans, slow request lists
+// and event log, and reports them through the status and diagnostic RPCs.
+
 import type { Peer } from '../io/messages/peer.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import type { CancelTimer } from '../io/ports/timers.js';
@@ -21,28 +24,34 @@ import type { Log } from '../io/ports/log.js';
 import { Histogram } from './histogram.js';
 import { Ring } from './recent.js';
 
+/** How many of the busiest client connections the slow request report lists. */
 const LISTED_CLIENTS = 5;
 
 export interface ObserverOptions extends SystemPorts {
   readonly nodeId: string;
   readonly release: string;
-  /** Without it, spans are only kept in memory. */
+  /**
+   * The settings for exporting spans to an OpenTelemetry collector. Without them, spans stay in
+   * memory.
+   */
   readonly otlp?: OtlpSettings | undefined;
 }
 
-/** What the observer asks of a running node. */
+/** The data that the observer reads from a running node. */
 export interface Observed {
   readonly server: {
     clients(): SlowResponse['clients'];
     budgets(): Pick<LoadStatus, 'callBytes' | 'bufferBytes' | 'memoryWaits'>;
   };
-  /** The last comparison with each peer that shares partitions. */
+  /**
+   * Returns the last anti-entropy comparison with each peer that shares partitions with this node.
+   */
   comparisons(): readonly { peer: string; result: string; agoMs: number }[];
 }
 
-/** Everything that one node records about its work. */
+/** Holds everything that one node records about its work, in bounded memory. */
 export class Observer implements Observations {
-  /** The node must write its log through this. */
+  /** The node must write its log through this, so that lines are rate-limited and retained. */
   readonly log: EventLog;
   readonly stopwatch: Stopwatch;
   readonly requests: RequestLog;
@@ -54,6 +63,7 @@ export class Observer implements Observations {
   readonly #startedMs: number;
   readonly #peers = new Map<string, TracedPeer>();
   #own: TracedPeer | undefined;
+  /** When each peer's data was last found or made equal to this node's, on the monotonic clock. */
   #repairedAtMs = new Map<string, number>();
   #node: Observed | undefined;
   #timers: CancelTimer[] = [];
@@ -78,7 +88,7 @@ export class Observer implements Observations {
     return traced;
   }
 
-  /** Wraps the node's own replica, so that calls from other nodes are traced. */
+  /** Wraps the local replica, so that calls to it from other nodes are traced. */
   served(replica: Peer): Peer {
     return (this.#own ??= new TracedPeer(replica, true, this));
   }
@@ -108,6 +118,7 @@ export class Observer implements Observations {
     await this.#exporter?.stop();
   }
 
+  /** Returns the load statistics for the node's status. */
   load(peerIds: readonly string[]): Omit<LoadStatus, 'resources' | 'hedges' | `commit${string}`> {
     const nowMs = this.stopwatch.nowMs();
     return {
@@ -130,6 +141,7 @@ export class Observer implements Observations {
     return this.spans.of(traceId);
   }
 
+  /** Returns the slowest and the failed recent requests, with the data that may explain them. */
   slow(): SlowResponse {
     const clients = this.#node?.server.clients() ?? [];
     return {
@@ -150,6 +162,7 @@ export class Observer implements Observations {
     const before = this.#repairedAtMs;
     this.#repairedAtMs = new Map();
     for (const { peer, result, agoMs } of node.comparisons()) {
+      // The result 'mended' means that the comparison found differences and repaired them all.
       const areEqual = result === 'equal' || result === 'mended';
       this.#repairedAtMs.set(peer, areEqual ? nowMs - agoMs : (before.get(peer) ?? nowMs));
     }
@@ -157,9 +170,13 @@ export class Observer implements Observations {
 }
 
 const TICK_MS = 100;
+/** An event loop delay of at least this is logged as a warning. */
 const BLOCKED_MS = 500;
 
-/** Measures how late a timer fires. `monitorEventLoopDelay` would cost an idle node more. */
+/**
+ * Measures event loop delay by how late a timer fires. Node's `monitorEventLoopDelay` would cost an
+ * idle node more CPU time.
+ */
 export class LoopWatch {
   readonly #delay = new Histogram();
   readonly #lastMinute = new Ring<number>(60_000 / TICK_MS);
@@ -167,7 +184,7 @@ export class LoopWatch {
 
   constructor(private readonly log: Log) {}
 
-  /** Call it every {@link TICK_MS}. */
+  /** Call this every {@link TICK_MS}. */
   tick(nowMs: number): void {
     const lateMs = Math.max(nowMs - this.#dueMs, 0);
     this.#dueMs = nowMs + TICK_MS;

@@ -1,3 +1,6 @@
+// Exports a node's trace spans to an OpenTelemetry collector, using the OpenTelemetry protocol
+// (OTLP) over HTTP, encoded as protobuf or JSON.
+
 import { messageOf } from '../core/errors.js';
 import { backoffMs } from '../core/load/backoff.js';
 import { httpPost, type PostTarget } from '../io/http-post.js';
@@ -9,8 +12,12 @@ import type { Span } from '../wire/messages/reports.js';
 const STOP_WITHIN_MS = 2_000;
 const RETRY = { baseMs: 500, maxMs: 30_000 };
 const RETRYABLE = new Set([429, 502, 503, 504]);
-/** Failures that another encoding cannot fix: bad credentials, and too large a request. */
+/**
+ * The HTTP statuses that a different encoding cannot fix: bad credentials, and an oversized
+ * request.
+ */
 const UNRELATED_TO_ENCODING = new Set([401, 403, 413]);
+// OTLP's numeric codes for span kinds and statuses.
 const KINDS = { INTERNAL: 1, SERVER: 2, CLIENT: 3 };
 const STATUS_UNSET = 0;
 const STATUS_ERROR = 2;
@@ -18,15 +25,20 @@ const STATUS_ERROR = 2;
 type Protocol = 'http/protobuf' | 'http/json';
 
 export interface OtlpSettings extends PostTarget {
-  /** Undefined: protobuf, as the specification asks, unless the collector accepts only JSON. */
+  /**
+   * If undefined, protobuf is used, as the specification recommends, unless the collector accepts
+   * only JSON.
+   */
   readonly protocol: Protocol | undefined;
-  /** For one batch, with its retries. */
+  /** The time limit for one batch, including its retries. */
   readonly timeoutMs: number;
+  /** The interval between exports. */
   readonly everyMs: number;
   readonly maxQueued: number;
   readonly maxBatch: number;
-  /** The share of traces to export, 0 to 1. */
+  /** The fraction of traces to export, from 0 to 1. */
   readonly ratio: number;
+  /** The OpenTelemetry resource attributes, which identify this node. */
   readonly resource: Readonly<Record<string, string>>;
 }
 
@@ -39,19 +51,21 @@ const JSON_ENCODING: Encoding = {
   decode: (bytes) => JSON.parse(bytes.toString()),
 };
 
-/** What became of one post. */
+/** The result of one POST request. */
 interface Verdict {
+  /** The number of spans that were not accepted. */
   readonly rejected: number;
   readonly problem?: string | undefined;
-  /** Set if the post may be repeated: after this time at the earliest. */
+  /** The minimum delay before a retry, or undefined if the request must not be retried. */
   readonly retryAfterMs?: number | undefined;
   /** The HTTP status, if the collector responded. */
   readonly status?: number;
 }
 
 /**
- * Posts spans to a collector, as OTLP over HTTP. A collector that is slow or away must not harm the
- * node. So one batch is in flight at a time, and what fails or finds no room is dropped.
+ * Queues spans and posts them in batches. A slow or unreachable collector must not harm the node,
+ * so only one batch is in flight at a time, and spans are dropped if their batch fails or the queue
+ * is full.
  */
 export class OtlpExporter {
   dropped = 0;
@@ -70,19 +84,20 @@ export class OtlpExporter {
 
   add(span: Span): void {
     const { ratio, maxQueued, maxBatch } = this.settings;
-    // The last 56 bits of a trace id are random. By them, all nodes choose the same traces.
+    // The last 56 bits of a trace id are random. Sampling by them makes all nodes choose the same
+    // traces.
     if (ratio < 1 && 1 - Number.parseInt(span.traceId.slice(-14), 16) / 2 ** 56 >= ratio) return;
     if (this.#queue.length < maxQueued) this.#queue.push(span);
     else this.dropped++;
     if (this.#queue.length >= maxBatch) void this.flush();
   }
 
-  /** Posts what is queued, unless that is in progress. Never rejects. */
+  /** Posts the queued spans, unless a flush is already running. Never rejects. */
   flush(): Promise<void> {
     return (this.#posting ??= this.#postQueued().finally(() => (this.#posting = undefined)));
   }
 
-  /** Posts the last spans. Takes two seconds at most. */
+  /** Posts the remaining spans, giving up after two seconds. */
   async stop(): Promise<void> {
     const cancel = this.options.timers.after(STOP_WITHIN_MS, () => {
       this.dropped += this.#queue.splice(0).length;
@@ -99,6 +114,7 @@ export class OtlpExporter {
     for (let left = this.#queue.length; left > 0 && this.#queue.length > 0; left -= maxBatch) {
       const { rejected, problem } = await this.#exportBatch(this.#queue.splice(0, maxBatch));
       this.dropped += rejected;
+      // Log only when exporting starts to fail, or recovers.
       if (this.#isFailing === (problem !== undefined)) continue;
       this.#isFailing = problem !== undefined;
       if (problem === undefined) {
@@ -190,6 +206,7 @@ export class OtlpExporter {
       const said = typeof errorMessage === 'string' ? errorMessage : '';
       return { status, rejected, problem: rejected > 0 || said ? `it says "${said}"` : undefined };
     }
+    // Retry-After holds either a number of seconds or a date.
     const afterMs = Number(after) * 1_000 || Date.parse(after) - this.options.clock.wallMs() || 0;
     return {
       status,
@@ -199,7 +216,7 @@ export class OtlpExporter {
     };
   }
 
-  /** A collector may quote the credentials that it was sent. */
+  /** Masks credentials in a message before it is logged, because a collector may echo them. */
   #censored(text: string): string {
     const { headers, url } = this.settings;
     return [...Object.values(headers), url.password, ...url.searchParams.values()]
@@ -213,14 +230,19 @@ function isSuccess(status = 0): boolean {
   return status >= 200 && status < 300;
 }
 
-/** Collectors disagree on the status for an encoding that they lack: 415, 400 and 500 all occur. */
+/**
+ * Whether the collector may have rejected the encoding. Collectors report that as 415, 400 or 500.
+ */
 function mayRefuseEncoding({ status = 0 }: Verdict): boolean {
   return status >= 400 && !RETRYABLE.has(status) && !UNRELATED_TO_ENCODING.has(status);
 }
 
 type Answer = { partialSuccess?: { rejectedSpans?: unknown; errorMessage?: unknown } } | undefined;
 
-/** Undefined if the body cannot be read. The status alone then says whether the spans were taken. */
+/**
+ * Decodes the collector's response, or returns undefined if it is malformed. The HTTP status alone
+ * then decides whether the spans were accepted.
+ */
 function decoded(bytes: Buffer, encoding: Encoding): Answer {
   // Some collectors respond in JSON to every request. No protobuf response begins with a brace.
   const { decode } = bytes.toString('latin1', 0, 1) === '{' ? JSON_ENCODING : encoding;
@@ -252,7 +274,7 @@ function attributesOf(values: Record<string, string | number>): object[] {
   }));
 }
 
-/** As text, because the number would be above 2^53. */
+/** Converts milliseconds to nanoseconds. The result is a string, because it exceeds 2^53. */
 function nanoseconds(ms: number): string {
   return `${Math.round(ms * 1_000)}000`;
 }

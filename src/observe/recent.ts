@@ -1,4 +1,7 @@
-/** The last `size` items. */
+// Bounded collections in which a node retains its recent log lines, spans, and slow or failed
+// requests.
+
+/** Retains the last `size` items. */
 export class Ring<T> {
   readonly #items: T[] = [];
   #next = 0;
@@ -10,7 +13,7 @@ export class Ring<T> {
     this.#next = (this.#next + 1) % this.size;
   }
 
-  /** The oldest first. */
+  /** Returns the items, oldest first. */
   list(): T[] {
     return [...this.#items.slice(this.#next), ...this.#items.slice(0, this.#next)];
   }
@@ -18,9 +21,15 @@ export class Ring<T> {
 
 const MINUTES = 15;
 
-/** The slowest items of each of the last minutes. So one bad minute does not hide later ones. */
+/**
+ * Retains the slowest items of each recent minute separately, so that one bad minute does not hide
+ * later ones.
+ */
 export class Slowest<T extends { readonly tookMs: number }> {
-  /** Only slower items are kept. Callers check this first, so fast requests allocate nothing. */
+  /**
+   * The duration that an item must exceed to be retained, or -1 while this minute's list is not
+   * full. Callers check it before `add`, so that fast requests allocate nothing.
+   */
   barMs = -1;
   #current: T[] = [];
   readonly #past = new Ring<T[]>(MINUTES);
@@ -33,6 +42,7 @@ export class Slowest<T extends { readonly tookMs: number }> {
     this.barMs = this.#current[this.perMinute - 1]?.tookMs ?? -1;
   }
 
+  /** Starts a new minute's list. The owner calls this once a minute. */
   nextMinute(): void {
     this.#past.add(this.#current);
     this.#current = [];

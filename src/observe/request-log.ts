@@ -1,3 +1,6 @@
+// A node's statistics about client requests: counts and latency histograms for its metrics, the
+// slowest and the failed requests for diagnosis, and periodic warnings in its log.
+
 import type { ErrorCode } from '../core/errors.js';
 import type { Receipt } from '../core/quorums/receipt.js';
 import { decodeTraceParent } from '../core/traceparent.js';
@@ -14,11 +17,14 @@ const SLOWEST_PER_MINUTE = 16;
 const KEPT_FAILURES = 256;
 const SLOW_MS = 1_000;
 
-/** Operations and codes that are reported from the start, so `rate()` sees the first failure. */
+/**
+ * These operations and codes are reported even with a count of zero, so that Prometheus's `rate()`
+ * sees the first failure.
+ */
 const COMMON_OPERATIONS = ['get', 'put', 'scan', 'outcome'];
 const COMMON_CODES = ['NO_QUORUM', 'TIMED_OUT', 'OVERLOADED', 'UNAVAILABLE'];
 
-/** Codes that say nothing about the health of the cluster. */
+/** The result codes that do not indicate a problem with the cluster. */
 export const NO_FAULT: ReadonlySet<string> = new Set([
   'OK',
   'INVALID_ARGUMENT',
@@ -47,11 +53,11 @@ interface Result {
   readonly code?: ErrorCode | undefined;
   readonly receipt?: Receipt | undefined;
   readonly record?: Uint8Array | undefined;
-  /** The size of a page. */
+  /** For a paged request: the total size of the page's records. */
   readonly bytes?: number;
 }
 
-/** The requests of one operation at one level. */
+/** The statistics of one operation at one consistency level. */
 interface Series {
   readonly operation: string;
   readonly level: string;
@@ -60,7 +66,10 @@ interface Series {
   succeeded: number;
 }
 
-/** The time of arrival. Requests that arrive together share it, so timing allocates little. */
+/**
+ * Records requests that arrived at `atMs`, when they finish. Requests that arrive together share
+ * one instance, so timing allocates little. Without `atMs`, no duration is recorded.
+ */
 class Arrival implements AnswerMeter {
   constructor(
     private readonly requests: RequestLog,
@@ -72,15 +81,22 @@ class Arrival implements AnswerMeter {
   }
 }
 
-/** Counts and times the requests that a node answers, and keeps the slowest and the failed. */
+/**
+ * Counts and times the requests that a node handles, and retains the slowest and the failed ones.
+ */
 export class RequestLog {
   readonly slowest = new Slowest<LoggedRequest>(SLOWEST_PER_MINUTE);
   readonly failed = new Ring<LoggedRequest>(KEPT_FAILURES);
-  /** The replica that has answered last. A request that succeeds now has waited for that one. */
+  /**
+   * The id of the replica that responded most recently. A request that succeeds now was waiting for
+   * it.
+   */
   lastAnswered = '';
+  /** The meter for requests that are counted, but not timed. */
   readonly untimed: AnswerMeter = new Arrival(this);
   #latest = new Arrival(this, -1);
   readonly #series: Series[] = [];
+  /** The count and the slowest request for each kind of problem since the last summary. */
   readonly #unlogged = new Map<keyof typeof SUMMARIES, { times: number; worst: LoggedRequest }>();
 
   constructor(
@@ -88,13 +104,17 @@ export class RequestLog {
     private readonly log: Log,
   ) {}
 
+  /** Returns the meter for a request that arrives now. */
   timedFromNow(): AnswerMeter {
     const nowMs = this.stopwatch.sharedMs();
     if (this.#latest.atMs !== nowMs) this.#latest = new Arrival(this, nowMs);
     return this.#latest;
   }
 
-  /** `beganMs` is left out for a request that was refused at once, or waited on purpose. */
+  /**
+   * Records a finished request. `startedAtMs` is omitted if it was rejected immediately, or waits
+   * by design, as a watch does.
+   */
   add(request: EndedRequest, result: Result, beganMs?: number): void {
     const { code } = result;
     const series = this.#seriesOf(operationName(request.kind), request.options.level);
@@ -107,12 +127,12 @@ export class RequestLog {
     }
     if (code === undefined) series.succeeded++;
     else series.errors.set(code, (series.errors.get(code) ?? 0) + 1);
-    // Every watch ends by being cancelled.
+    // Every watch ends by being canceled, so canceling an untimed request is not a failure.
     const hasFailed = code !== undefined && (code !== 'CANCELLED' || beganMs !== undefined);
     if (isSlow || hasFailed) this.#keep(this.#entryOf(request, result, tookMs), isSlow);
   }
 
-  /** Logs one line for each kind of trouble since the last call. */
+  /** Logs one warning for each kind of problem that has occurred since the last call. */
   summarize(): void {
     for (const [event, { times, worst }] of this.#unlogged) {
       const { operation, level, code, traceId } = worst;
@@ -145,7 +165,7 @@ export class RequestLog {
     return { requests, durations };
   }
 
-  /** Few series are in use, so a search is faster than two maps. */
+  /** Finds or creates a series. Few are in use, so a linear search is faster than nested maps. */
   #seriesOf(operation: string, level: string): Series {
     for (const series of this.#series) {
       if (series.operation === operation && series.level === level) return series;

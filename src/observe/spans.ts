@@ -1,3 +1,6 @@
+// Creates the trace spans of a node, for requests that carry a W3C trace parent. The most recent
+// spans stay in memory for the Trace RPC, and each is also passed to the OpenTelemetry exporter.
+
 import { decodeTraceParent } from '../core/traceparent.js';
 import type { Random } from '../io/ports/random.js';
 import type { Span } from '../wire/messages/reports.js';
@@ -6,20 +9,27 @@ import type { Stopwatch } from './stopwatch.js';
 
 const KEPT_SPANS = 8_192;
 
-/** The span of a call that has not ended. Its attributes may still be set. */
+/**
+ * The span of a call in flight. Its string (`texts`) and numeric (`numbers`) attributes may still
+ * be set.
+ */
 export interface OpenSpan extends Pick<Span, 'texts' | 'numbers'> {
   readonly beganMs: number;
-  /** The trace parent for calls that this one makes. */
+  /** Returns the trace parent to pass to the calls that this call makes. */
   asParent(): Uint8Array;
-  /** Records a part of this span. The times are readings of the stopwatch. */
+  /** Records a child span for one phase of this call. The times are monotonic clock readings. */
   phase(name: string, fromMs: number, toMs: number): void;
+  /** Ends and records the span. `error` is an error code, or undefined on success. */
   end(error: string | undefined): void;
 }
 
-/** The last spans of a node. */
+/** Starts spans, and retains the most recently finished ones. */
 export class Spans {
   readonly #ring = new Ring<Span>(KEPT_SPANS);
-  /** Ids are a random half and a counter, since drawing each one would cost more than the span. */
+  /**
+   * The last span id: four random bytes and a counter. Generating a random id each time would cost
+   * more than the rest of the span.
+   */
   readonly #id: Buffer;
 
   constructor(

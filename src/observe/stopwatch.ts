@@ -2,10 +2,15 @@ import type { Clock } from '../io/ports/clock.js';
 
 const RESOLVED = Promise.resolve();
 
-/** The clock, as measurements need it. */
+/**
+ * The clock for a node's metrics and spans. It gives monotonic readings, can share one reading
+ * among many requests, and converts readings to wall time.
+ */
 export class Stopwatch {
   #sharedMs = 0;
+  /** Whether `#sharedMs` may still be reused. A microtask resets this. */
   #isFresh = false;
+  /** Wall time minus monotonic time. */
   #wallAheadMs = 0;
 
   constructor(private readonly clock: Clock) {}
@@ -15,8 +20,9 @@ export class Stopwatch {
   }
 
   /**
-   * Reading the clock costs more than all else that is recorded of a request. The requests of one
-   * callback arrive or leave in one frame, so they share a reading.
+   * Returns a monotonic reading that is cached until the current callback ends. Reading the clock
+   * costs more than everything else that is recorded about a request. The requests that one
+   * callback handles arrive or leave in the same network message, so they can share a reading.
    */
   sharedMs(): number {
     if (!this.#isFresh) {
@@ -28,8 +34,9 @@ export class Stopwatch {
   }
 
   /**
-   * The wall time of a reading. The wall clock has only whole milliseconds, so its offset is kept
-   * until it jumps. Otherwise close readings could change their order.
+   * Converts a monotonic reading to wall time. The wall clock has only whole milliseconds, so the
+   * offset is updated only when it changes by more than 2 ms. Otherwise, close readings could swap
+   * their order.
    */
   wallOf(readingMs: number): number {
     const aheadMs = this.clock.wallMs() - this.nowMs();

@@ -17,6 +17,7 @@ import type { RequestLog } from './request-log.js';
 import type { OpenSpan, Spans } from './spans.js';
 import type { Stopwatch } from './stopwatch.js';
 
+/** The span name for each source of a record: a write, a Paxos accept, or a repair. */
 const APPLY_METHODS = { write: 'Apply', accept: 'Accept', copy: 'Copy' };
 
 interface Records {
@@ -27,13 +28,15 @@ interface Records {
 }
 
 /**
- * Records a span for each traced call to a replica: a SERVER span if it is this node's own, and
- * otherwise a CLIENT span. Calls that are not traced pass unchanged.
+ * Wraps a replica (`Peer`), and records a span for each call that carries a trace parent: a SERVER
+ * span for the local replica, and a CLIENT span for a remote one. Other calls pass through
+ * unchanged. It also notes response and ping times for the node's status.
  */
 export class TracedPeer extends ForwardingPeer {
   readonly nodeId: string;
+  /** The coordinator's read latency statistics for this replica, once it has responded. */
   latency: AnswerTimes | undefined;
-  /** For the own replica: when each member has pinged it last. */
+  /** For the local replica: when each member last pinged it, on the monotonic clock. */
   readonly pingedAtMs = new Map<string, number>();
 
   constructor(
@@ -132,7 +135,10 @@ function end(span: OpenSpan, answer: { readonly kind: string }): void {
   span.end(isReplicaFailure(answer) ? answer.code : undefined);
 }
 
-/** The call with some members replaced. A copy would lack its getters, and later changes. */
+/**
+ * Returns a proxy of the call with some members overridden. A copy would lose the call's getters,
+ * and miss later changes to it.
+ */
 function viewOf<Call extends object>(call: Call, replaced: Partial<Call>): Call {
   return new Proxy(call, {
     get: (_, name) => replaced[name as keyof Call] ?? call[name as keyof Call],

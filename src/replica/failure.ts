@@ -1,13 +1,17 @@
+// The failures that a replica sends in response to a call, and conversions between them and errors.
+// A failure of kind 'refused' had no effect. One of kind 'failed' may have taken effect.
+
 import { KvError, messageOf, type ErrorCode } from '../core/errors.js';
 import { HANDLES_ADVICE } from '../io/file-handles.js';
 import type { ReplicaFailure } from '../io/messages/peer.js';
 import { StoreError } from '../io/ports/store.js';
 
-/** The replica has not carried out the call, and never will. */
+/** Builds the response for a call that the replica has not executed, and never will. */
 export function refused(code: ErrorCode, message: string): ReplicaFailure {
   return { kind: 'refused', code, message };
 }
 
+/** Builds the rejection for a request whose `field` has an invalid value. */
 export function outOfBounds(field: string): ReplicaFailure {
   return refused('INVALID_ARGUMENT', `${field}: out of bounds`);
 }
@@ -18,7 +22,7 @@ export const CORRUPT = refused(
   'the stored record fails its checksum, so the replica abstains on this key',
 );
 export const DISK_FULL = refused('DISK_FULL', 'its disk is full');
-/** Background work tries again after this code. */
+/** Uses the code STORE_FAILED, on which background work retries. */
 export const NO_ROOM_FOR_REPAIR = refused(
   'STORE_FAILED',
   'its disk is full: it takes only deletes',
@@ -34,13 +38,15 @@ const STORE_PROBLEMS: Record<StoreError['reason'], string> = {
   failed: 'the disk failed',
 };
 
-/** A store error as people read it: the reason first, then the message of the disk. */
+/** Formats a store error for operators: the reason first, then the underlying message. */
 export function describeStoreError(error: unknown): string {
   const message = messageOf(error);
   return error instanceof StoreError ? `${STORE_PROBLEMS[error.reason]}: ${message}` : message;
 }
 
-/** A store error as the KvError for callers outside the replica. Nothing has been changed. */
+/**
+ * Converts a store error to the KvError for callers outside the replica. Nothing has been changed.
+ */
 export function storeFailure(error: unknown, node: string): KvError {
   if (error instanceof KvError) return error;
   const code = error instanceof StoreError && error.reason === 'locked' ? 'LOCKED' : 'STORE_FAILED';
@@ -49,7 +55,9 @@ export function storeFailure(error: unknown, node: string): KvError {
   return new KvError(code, describeStoreError(error), { node, cause: error, ...advice });
 }
 
-/** Waits for a write to disk. If it fails, it may still have taken effect. */
+/**
+ * Awaits a disk write, and returns its failure, if any. A failed write may still have taken effect.
+ */
 export function failureOf(write: Promise<void>): Promise<ReplicaFailure | undefined> {
   return write.then(
     () => undefined,
@@ -57,7 +65,9 @@ export function failureOf(write: Promise<void>): Promise<ReplicaFailure | undefi
   );
 }
 
-/** A failed write of the group commit, as an answer. Defects are thrown on. */
+/**
+ * Converts a KvError from the group commit to a response. Other errors are bugs, and are rethrown.
+ */
 export function replicaFailureOf(error: unknown): ReplicaFailure {
   if (!(error instanceof KvError)) throw error;
   const { outcome, code, message } = error;

@@ -56,45 +56,56 @@ import { allPartitions } from '../core/cluster/partition-set.js';
 import { PARTITIONS } from '../core/cluster/placement.js';
 
 /**
- * The node's own replica: the records in its data folder, and the clock that stamps writes.
- * Unless its {@link ServingState} is `serving`, it only answers requests by which nodes find out
- * whether they have lost data.
+ * The storage side of a node: the records in its data folder, and the clock that assigns versions
+ * to writes. This class wires up the components in this folder, and exposes them to the rest of the
+ * node. Coordinators call it through the same `Peer` interface as a remote replica.
+ *
+ * Unless its {@link ServingState} is `serving`, it responds only to the requests by which nodes
+ * find out whether they have lost data.
  */
 export class LocalReplica extends ForwardingPeer {
   readonly nodeId: string;
   readonly servingState: ServingState;
+  /** How far each other node is known to have progressed, which reveals when one has lost data. */
   readonly memory: PeerMemory;
+  /** Handles the handshake between nodes. */
   readonly introductions: Introductions;
   readonly clusterIdentity: ClusterIdentity;
   readonly features: NodeFeatures;
+  /** The member list, and this node's state for each partition. */
   readonly list: ListStore;
+  /** Rejects calls that were routed with an outdated member list. */
   readonly gate: PlacementGate;
-  /** The same replica for its own rebuild: it answers in every serving state. */
+  /** A view of this replica for its own rebuild, which responds in every serving state. */
   readonly whileRebuilding: Peer;
   /** The node's clock. It has observed the version of every record that was written here. */
   readonly hlc: HybridClock;
-  /** The writer id of this run, 16 hexadecimal characters. */
+  /** The random id that makes this process's versions unique, as 16 hexadecimal characters. */
   readonly writer: string;
-  /** Answers the steps of anti-entropy, for other nodes and for this node's own comparisons. */
+  /** Handles anti-entropy requests, from other nodes and from this node's own comparisons. */
   readonly compared: TreeAnswers;
-  /** Which keys other replicas have missed, and this one is to deliver. */
+  /** The keys whose writes other replicas have missed, and which this one must deliver. */
   readonly hints: Hints;
   /** Walks over the records of a partition, to check, repair or remove them. */
   readonly sweeper: Sweeper;
+  /**
+   * The tombstone GC horizons: for each partition, the version up to which tombstones are dropped.
+   */
   readonly horizons: Horizons;
+  /** The Paxos ballots that this replica has promised. */
   readonly promises: PromisedBallots;
   readonly promiseTransfer: PromiseTransfer;
-  /** The keys that have changed, while somebody watches. */
+  /** The recently changed keys, which are recorded for watches. */
   readonly changes: ChangeBuffer;
   readonly snapshots: Snapshots;
-  /** The headers and sizes of the records on disk, as far as memory has them. */
+  /** The in-memory index of record headers and sizes. It may not cover every key. */
   readonly index: KeyIndex;
-  /** Intents and decisions that their transactions have yet to replace. */
+  /** The transaction intents and decisions that are still unresolved. */
   readonly open: OpenRecords;
   readonly lockAges: LockAges;
-  /** The most memory that the node is to take. */
+  /** The node's memory budget. */
   readonly memoryBytes: number;
-  /** Writes and prepares of coordinators, without copies: work that a client waits for. */
+  /** Counts the writes and prepares that a client waits for. Copies for repair are excluded. */
   writesTaken = 0;
   readonly #options: LocalReplicaOptions;
   readonly #folder: DataFolder;
@@ -112,7 +123,7 @@ export class LocalReplica extends ForwardingPeer {
   constructor(
     options: LocalReplicaOptions,
     folder: DataFolder,
-    /** The hash trees: what is on disk, in digests. */
+    /** The Merkle trees of the records on disk. */
     readonly trees: Trees,
   ) {
     super();
@@ -130,6 +141,7 @@ export class LocalReplica extends ForwardingPeer {
       after: lastVersionOf(folder.clockBoundMs),
       limitMs: folder.clockBoundMs,
     });
+    // Partition change counters start at a random value, so that those of different runs differ.
     const firstMark = readU32(options.random.bytes(4), 0) * 2 ** 16;
     const table = new HorizonTable(folder.horizons, firstMark, () =>
       reachMs(clock.wallMs(), maxDriftMs),
@@ -219,36 +231,45 @@ export class LocalReplica extends ForwardingPeer {
     this.hints = new Hints({ store: folder.store, change, timers, log });
   }
 
-  /** Keys with damaged records, for which the replica does not answer until they are repaired. */
+  /** The keys with corrupt records. The replica does not serve them until they are repaired. */
   get corruptKeys(): readonly CorruptKey[] {
     return this.#known.corrupt.list();
   }
 
+  /** An id that changes whenever this replica loses data. */
   get incarnation(): Uint8Array {
     return this.servingState.incarnation;
   }
 
-  /** The own replica is always reachable. If it cannot serve, its answers say so. */
+  /**
+   * Whether the replica is serving. It is always reachable, and otherwise responds with rejections.
+   */
   override get connected(): boolean {
     return this.servingState.state === 'serving';
   }
 
-  /** Sent along with every answer: the own incarnation, and those of other nodes as known here. */
+  /**
+   * This node's incarnation and those it knows of other nodes. They are sent with every response.
+   */
   get incarnations(): Incarnations {
     return this.introductions.incarnations;
   }
 
-  /** The number of its last group commit. */
+  /** The sequence number of the last group commit. */
   get commitCounter(): number {
     return this.#commit.commitCounter;
   }
 
-  /** Whether the present group commit has taken longer than usual, and than `leastMs`. */
+  /**
+   * Returns whether the current group commit has taken longer than usual, and longer than `minMs`.
+   */
   isDiskStalled(leastMs: number): boolean {
     return this.#commit.times.isSilent(this.#options.clock.monotonicMs(), leastMs);
   }
 
-  /** A new version for a request that came without one. Rejects with a KvError of outcome none. */
+  /**
+   * Issues a version for a request that has none. Rejects with a KvError whose outcome is 'none'.
+   */
   stamp(): Promise<Version> {
     return this.#bound.stamp();
   }
@@ -263,7 +284,7 @@ export class LocalReplica extends ForwardingPeer {
     this.inner.prepare(call, slot);
   }
 
-  /** From now on `handler` answers requests of this kind. Until then they are refused. */
+  /** Registers the handler for RPCs of this kind. Until then, they are rejected. */
   answer<K extends RpcKind>(kind: K, handler: RpcHandlers[K]): void {
     this.#asks.answer(kind, handler);
   }
@@ -294,7 +315,7 @@ export class LocalReplica extends ForwardingPeer {
     return this.#folder.store.space;
   }
 
-  /** Whether the replica takes no new data, because only the reserve of its disk is left. */
+  /** Whether the replica rejects new data, because only the reserved space on its disk is left. */
   get isFull(): boolean {
     return this.space?.isFull === true;
   }
@@ -313,7 +334,9 @@ export class LocalReplica extends ForwardingPeer {
     return this.#folder.store.checkFiles(part, parts);
   }
 
-  /** A meta entry that is safe to lose. Undefined if it is absent or cannot be read. */
+  /**
+   * Reads a metadata entry that is safe to lose. Returns undefined if it is absent or unreadable.
+   */
   loadMeta(key: Uint8Array): Promise<Uint8Array | undefined> {
     return readMeta(this.#folder.store, key).catch(() => undefined);
   }
@@ -335,7 +358,10 @@ export class LocalReplica extends ForwardingPeer {
     });
   }
 
-  /** What `kvctl node status` and metrics show. The size of the store takes a look at each of its files. */
+  /**
+   * Returns the data for `kvctl node status` and metrics. `withSize` has to check the size of each
+   * store file.
+   */
   async status(withSize = true) {
     const [commit, known, sweeper] = [this.#commit, this.#known, this.sweeper];
     const { records, tombstones, expiring } = known.trees.totals();
@@ -343,17 +369,22 @@ export class LocalReplica extends ForwardingPeer {
       commitCounter: commit.commitCounter,
       /** Records that have become the newest of their key on disk. */
       applied: commit.applied,
+      /** Writes that lost to an equal or newer record. */
       kept: commit.kept,
       waiting: commit.waiting,
+      /** Whether the key index has finished loading. */
       filterComplete: known.storedKeys.complete,
       treesReady: known.trees.ready,
       digest: known.trees.ready ? known.trees.combined(allPartitions()) : NO_BYTES,
-      /** Tombstones included. These three mean nothing until the trees are ready. */
+      /**
+       * Includes tombstones. This count and the next two are meaningless until the trees are ready.
+       */
       records,
       tombstones,
       expiring,
       liveBytes: sweeper.liveBytes,
       corruptKeys: known.corrupt.size,
+      /** Corrupt records that have been repaired. */
       mended: known.corrupt.repaired,
       scrubPasses: sweeper.swept / PARTITIONS,
       treesDiffered: sweeper.differed,
@@ -367,7 +398,7 @@ export class LocalReplica extends ForwardingPeer {
     };
   }
 
-  /** Answers all accepted calls, marks the stop as clean and closes the folder. Never rejects. */
+  /** Finishes all accepted calls, records a clean shutdown and closes the folder. Never rejects. */
   close(): Promise<void> {
     this.#closing ??= this.#close();
     return this.#closing;
@@ -383,13 +414,13 @@ export class LocalReplica extends ForwardingPeer {
     ]);
     try {
       await closeDataFolder(this.#folder, intact, (batch) => {
-        // Without saved trees the next start reads all records, and so finds the open ones again.
+        // Without saved trees, the next start reads all records, and so rediscovers the open ones.
         if (this.open.size > 0) this.trees.clear();
         saveTrees(batch, this.trees, this.#commit.commitCounter);
         batch.put(PEERS_KEY, seal(PEERS_KEY, this.memory.encode()));
       });
     } catch (error) {
-      // Every answered write is on disk all the same. The next start treats this stop as a crash.
+      // Every acknowledged write is still on disk. The next start treats this shutdown as a crash.
       const { log } = this.#options;
       log.warn(
         { event: 'disk.failed', err: error },

@@ -1,3 +1,7 @@
+// The entry point for calls to the local replica: writes, reads, Paxos prepares, scans and
+// background RPCs. Each call is validated, and passed to the component that executes it. Writes,
+// reads and prepares get their response through a callback, tagged with the caller's `slot` number.
+
 import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
 import {
@@ -50,14 +54,17 @@ interface CalledParts {
   readonly isStopping: () => boolean;
 }
 
-/** Checks each call to the own replica, and passes it to the part that carries it out. */
+/** `LocalReplica` has two instances: one for ordinary calls, and one for its own rebuild. */
 export class ReplicaCalls implements Peer {
   readonly nodeId: string;
   readonly connected = true;
   readonly #reading: Use;
   readonly #writing: Use;
 
-  /** `isFilling`: the calls are the node's own, which fill what it does not serve yet. */
+  /**
+   * `isFilling` means that the calls come from this node, to copy in data that it does not serve
+   * yet. They bypass the serving state.
+   */
   constructor(
     private readonly parts: CalledParts,
     private readonly isFilling: boolean,
@@ -77,9 +84,11 @@ export class ReplicaCalls implements Peer {
   }
 
   /**
-   * See maintenance/members/forwarding.ts. No quorum counts the answer: every list that the gate
-   * accepts has other replicas for the key. A partition stays empty until its pages come, because
-   * one with records would be copied key by key.
+   * Returns whether to accept a write that was forwarded to a partition which this node is about to
+   * join (state 'ahead'; see maintenance/members/forwarding.ts). No quorum counts the response,
+   * because every member list that the gate accepts has other replicas for the key. An empty
+   * partition must stay empty until its bulk copy starts, because one with records would be copied
+   * key by key.
    */
   #takesForwarded({ keyHash }: ApplyCall): boolean {
     const { replica, known } = this.parts;
@@ -109,20 +118,25 @@ export class ReplicaCalls implements Peer {
     const { validator, known, scans, replica } = this.parts;
     const refusal = this.#closed ?? validator.checkRange(request, deadlineMs, this.#reading);
     if (refusal !== undefined) return refusal;
-    // A digest cannot say for which keys the replica does not answer.
+    // A digest cannot say which keys are corrupt or in doubt, so return entries if there are any
+    // such keys.
     const answersAll = known.corrupt.size === 0 && !replica.promises.hasDoubts;
     const scan = answersAll ? request : { ...request, asDigest: false };
     const answer = await scans.page(scan, deadlineMs);
     if (answer.kind !== 'page' || request.momentMs !== undefined) return answer;
     for (const key of answer.corrupt) known.foundCorrupt(key, hash32(key));
-    // A partition may have been given up, and deleted, while the scan waited.
+    // Check again, because the partition may have been given up and deleted while the scan waited.
     return (
       validator.checkRange(request, deadlineMs, this.#reading) ??
       this.#withDoubts(known.corrupt.checkPage(answer))
     );
   }
 
-  /** A scan must not count a record that is in doubt, but a rebuild must copy it. */
+  /**
+   * Also lists as `corrupt` the keys that are in doubt, meaning that they await a Paxos round after
+   * a repair. Their entries stay in the page: a scan must not count them, but a rebuild must copy
+   * them.
+   */
   #withDoubts(page: ReplicaPage): ReplicaPage {
     const { promises } = this.parts.replica;
     if (!promises.hasDoubts) return page;
@@ -147,7 +161,8 @@ export class ReplicaCalls implements Peer {
     const { incarnation } = servingState;
     const closed = isStopping() ? STOPPING : (this.#closed ?? gate.checkRpc(kind, request));
     const answer = await asks.ask(kind, request, deadlineMs, closed);
-    // If the replica has lost its data or the partition meanwhile, the answer no longer holds.
+    // If the replica has lost its data or the partition in the meantime, the response is no longer
+    // valid.
     if (servingState.incarnation !== incarnation && !RPC_RULES[kind].whileNotServing)
       return LOST_DATA;
     return gate.checkRpc(kind, request) ?? answer;
@@ -158,7 +173,9 @@ export class ReplicaCalls implements Peer {
   }
 }
 
-/** Puts answers off until the next turn, because no call may be answered before it returns. */
+/**
+ * Defers responses to the next event loop turn, because no call may get its response synchronously.
+ */
 export class NextTurn {
   #waiting: (() => void)[] = [];
 

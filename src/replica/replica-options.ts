@@ -1,3 +1,6 @@
+// The options of `openLocalReplica` (local-replica.ts), which opens a node's data folder at
+// startup.
+
 import type { Rumour } from '../core/cluster/membership.js';
 import type { MemberList } from '../core/members/member-list.js';
 import type { MemoryPlan } from '../core/memory-plan.js';
@@ -14,19 +17,24 @@ type OfFolder = Partial<Pick<DamageOptions, 'trustFolder' | 'hasCopies' | 'isAlo
 
 export interface LocalReplicaOptions extends SystemPorts, OfFolder {
   readonly opener: StoreOpener;
+  /** The cluster and node that the data folder must belong to. */
   readonly identity: FolderIdentity;
+  /** Measures the timing of disk operations. */
   readonly meter?: DiskMeter | undefined;
+  /** The maximum tolerated difference between the clocks of nodes. */
   readonly maxDriftMs: number;
-  /** Counts while the folder has no member list. Default: this node alone. */
+  /** The member list to use while the folder has none. Default: a list of only this node. */
   readonly firstList?: MemberList;
-  /** Whether the node is in quarantine, because its clock is wrong. */
+  /** Returns whether the node is quarantined, because its clock is wrong. */
   readonly quarantined: () => boolean;
-  /** Takes the gossip that a ping brings, and returns the gossip for the answer. */
+  /** Receives the gossip updates in a ping, and returns those to send with the response. */
   readonly gossip?: (request: PingRequest) => readonly Rumour[];
-  /** Default: that of 256 MiB. */
+  /** How memory is divided among caches and queues. Default: the plan for 256 MiB. */
   readonly memory?: MemoryPlan | undefined;
+  /** The limits of the write queue. Default: derived from `memory`. */
   readonly queueBounds?: QueueBounds;
   /** How far tombstone GC horizons stay behind the clock. Default: as in core/tempo.ts. */
   readonly horizonLagMs?: number;
+  /** The maximum duration of a request. Default: as in core/tempo.ts. */
   readonly longestRequestMs?: number;
 }

@@ -26,8 +26,10 @@ export interface ReplicaValidatorOptions {
 }
 
 /**
- * Checks calls before anything is done for them: the record is intact, its version is not too far
- * ahead of the clock, the coordinator knows the current placement, and the key is not damaged.
+ * Validates the calls to a replica before any work is done for them (see replica-calls.ts). It
+ * checks that the record passes its checksum, its version is not too far ahead of the clock, the
+ * coordinator has used the current member list, and the key's stored record is not known to be
+ * corrupt. Each check returns a rejection, or undefined if the call may proceed.
  */
 export class ReplicaValidator {
   /** How many calls were refused because their version was too far ahead. */
@@ -36,30 +38,33 @@ export class ReplicaValidator {
   constructor(private readonly options: ReplicaValidatorOptions) {}
 
   /**
-   * Why the write is refused; undefined if it may wait for a group commit. The check is done
-   * while the disk is busy with earlier writes.
+   * Checks a write before it is queued, so that this work overlaps with the sync of earlier writes.
    */
   checkWrite(call: ApplyCall, use: Use): ReplicaFailure | undefined {
     const refusal = this.checkCall(call, use);
     if (refusal !== undefined) return refusal;
     if (!isIntact(call.keyHash, call.record)) return DAMAGED;
-    // The version of a round's record is its ballot, which is checked when it is promised.
+    // A Paxos accept's version is its ballot, which was checked for drift when it was promised. The
+    // exception is a guarded accept that also serves as the promise (core/paxos/guard.ts).
     const { source, guard } = call;
     const isPromise = guard !== undefined && guard.decisionKey === undefined;
     return this.#checkVersion(call.record, VERSION_AT, source === 'write' || isPromise);
   }
 
   /**
-   * Why the ballot is refused; undefined if it is not.
+   * Checks that a Paxos ballot is not too far ahead of the clock.
    *
-   * A ballot may not be too far ahead of the clock. But if a key has a version from a clock that
-   * was wrong, correct ballots would be too low for it, and the key would be blocked until all
-   * clocks have caught up. So a ballot may always be up to one millisecond above `nearMs`, the
-   * highest time that the key has on any replica known to the coordinator.
+   * If a key has a version from a wrong clock, correct ballots would be too low for it, and the key
+   * would be blocked until all clocks caught up. A ballot may therefore always be up to one
+   * millisecond above `highestKnownMs`, the key's highest wall time on any replica that the
+   * coordinator knows of.
    */
   readonly checkBallot = (ballot: Uint8Array, nearMs: number): ReplicaFailure | undefined =>
     this.#checkVersion(ballot, 0, readWallMs(ballot, 0) > nearMs + 1);
 
+  /**
+   * Advances the node's hybrid logical clock past the version, unless the drift check rejects it.
+   */
   #checkVersion(bytes: Uint8Array, at: number, isNew: boolean): ReplicaFailure | undefined {
     const version = readVersion(bytes, at);
     const { clock, maxDriftMs, nodeId, hlc } = this.options;
@@ -77,7 +82,7 @@ export class ReplicaValidator {
     return undefined;
   }
 
-  /** The checks for every call about a key. */
+  /** Runs the checks that apply to every single-key call. */
   checkCall(call: ApplyCall | PrepareCall | ReadCall, use: Use): ReplicaFailure | undefined {
     const { corrupt, gate } = this.options;
     corrupt.taking(call.deadlineMs);

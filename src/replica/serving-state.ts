@@ -15,32 +15,35 @@ import { hasLost, type PeerMemory } from './membership/peer-memory.js';
 export interface ServingStateOptions extends Omit<SystemPorts, 'timers'> {
   readonly nodeId: string;
   readonly stored: StoredServingState;
+  /** An id that the node changes whenever it loses data. */
   readonly incarnation: Uint8Array;
-  /** The node's starts on this folder. */
+  /** The node's recent starts on this folder, which reveal commits that were lost between runs. */
   readonly starts: readonly Start[];
-  /** The operator vouches that the folder has lost nothing, so the replica serves at once. */
+  /** The operator has confirmed that the folder has lost nothing, so the replica serves at once. */
   readonly trusted: boolean;
   readonly memory: PeerMemory;
   readonly commit: GroupCommit;
 }
 
 /**
- * Whether the replica may serve, that is, accept writes and answer reads. A replica that has lost
- * writes must not: its answers would count towards quorums that rely on those writes.
+ * The state machine that decides whether the replica may serve, that is, accept writes and respond
+ * to reads. A replica that has lost writes must not, because its responses would count towards
+ * quorums that rely on those writes. It takes a new incarnation id, and is rebuilt first.
  *
  * ```
- *   empty folder ──→ waiting ──→ serving       no node remembers it, and M - 1 others have recorded its incarnation
+ *   empty folder ──→ waiting ──→ serving       no node remembers it, and M - 1 others have
+ *                       │  │                   recorded its incarnation
  *                       │  └───→ refilling     some node remembers it
- *   whole folder ──→ waiting ──→ serving       it has met its peers, or has waited long enough for them
+ *  intact folder ──→ waiting ──→ serving       it has met its peers, or waited long enough
  *                       │           │
- *                       └──→ refilling ──→ serving     N - M + 1 others have copied their records to it
- *   damaged log  ──────────→ refilling
+ *                       └──→ refilling ──→ serving     N - M + 1 others have copied
+ *   damaged log  ──────────→ refilling                 their records to it
  * ```
  *
- * N is the number of replicas and M the majority of them. `refilling` is the name on disk and on
- * the wire for a replica that is being rebuilt. The replica enters `refilling` at once, and
- * writes it to disk as soon as possible. It enters `serving` only after that is on disk.
- * maintenance/bootstrap/bootstrap.ts drives these steps.
+ * N is the number of replicas, and M is a majority of them. `refilling` is the name, on disk and on
+ * the wire, for a replica that is being rebuilt. The replica enters `refilling` at once, and
+ * persists that as soon as possible. It enters `serving` only after that state is on disk.
+ * maintenance/bootstrap/bootstrap.ts drives these transitions.
  */
 export class ServingState {
   onChange: () => void = () => {};
@@ -67,22 +70,25 @@ export class ServingState {
     return this.#state;
   }
 
-  /** For people: why it does not serve, and what would help. Empty while it serves. */
+  /** Tells operators why the replica is not serving, and what would help. Empty while it serves. */
   get reason(): string {
     return this.#reason;
   }
 
-  /** The answer to every call while it does not serve; undefined while it serves. */
+  /** The response to every call while the replica is not serving, and undefined while it serves. */
   get refusal(): ReplicaFailure | undefined {
     return this.#refusal;
   }
 
-  /** The folder was empty, and it is not known yet whether the node is new or has lost its data. */
+  /**
+   * Whether the folder was empty, and it is still unknown whether the node is new or has lost its
+   * data.
+   */
   get isNew(): boolean {
     return this.#stored.state === 'waiting';
   }
 
-  /** What happened to the folder, for people. */
+  /** Tells operators what happened to the folder. */
   get cause(): string {
     return this.#stored.reason;
   }
@@ -100,14 +106,14 @@ export class ServingState {
     return this.options.starts;
   }
 
-  /** Replaces the reason why it does not serve by a more precise one. */
+  /** Replaces the reason why the replica is not serving with a more precise one. */
   explain(reason: string): void {
     if (this.#state !== 'serving') this.#explain(reason);
   }
 
   /**
-   * The node `from` remembers this progress of the own node; undefined: none. If the own folder
-   * is behind it, the node has lost data.
+   * Compares this node's progress with what the node `from` remembers of it, if anything. If the
+   * folder is behind that, this node has lost data, and enters `refilling`.
    */
   heard(from: string, remembered: CommitProgress | undefined): void {
     if (remembered === undefined) return;
@@ -138,9 +144,9 @@ export class ServingState {
   }
 
   /**
-   * The replica serves from now on, unless it turns out, before that is on disk, to have lost
-   * data. What it has learnt of other nodes is written in the same batch, because from now on
-   * they rely on it. Rejects with a KvError when the disk fails.
+   * Enters `serving`, unless a data loss is detected before that state is on disk. What this node
+   * has learned about other nodes is written in the same batch, because they rely on it from now
+   * on. Rejects with a KvError if the disk fails.
    */
   async serve(): Promise<void> {
     const { commit, memory } = this.options;
@@ -165,7 +171,7 @@ export class ServingState {
     this.onChange();
   }
 
-  /** Stops serving until {@link serve} is called again. The folder stays as it is. */
+  /** Stops serving until {@link serve} is called again. The state on disk is unchanged. */
   suspend(reason: string): void {
     if (this.#state !== 'serving') return this.#explain(reason);
     this.#state = 'waiting';
@@ -173,6 +179,9 @@ export class ServingState {
     this.onChange();
   }
 
+  /**
+   * Enters `refilling` with a new incarnation that is later than both `above` and the current one.
+   */
   #forget(cause: string, above: Uint8Array): void {
     const { clock, random, log, memory, nodeId } = this.options;
     const own = this.#incarnation;
@@ -187,7 +196,7 @@ export class ServingState {
       { event: 'replica.forgot' },
       `the replica has lost data: ${cause}; it answers no requests until it has been rebuilt from the others`,
     );
-    // If this fails, the rebuild calls `persist` again before it goes on.
+    // If this fails, the rebuild calls `persist` again before it proceeds.
     this.persist().catch(() => {});
     this.onChange();
   }

@@ -15,10 +15,12 @@ const HOST = '127.0.0.1';
 const TEMPO = { ...DEFAULT_TEMPO, gossipMs: 250, antiEntropyMs: 250 };
 
 /**
- * A node of a test store.
+ * One in-memory node of the cluster that `startTestStore` creates. It can be killed and restarted
+ * without losing its data or address.
  *
- * All addresses must be known before the first node starts, and a port that is let go may be taken
- * by another test. So a relay holds the node's address throughout, and passes connections on.
+ * All addresses must be known before the first node starts, and another test could take a port that
+ * was released. A TCP relay therefore holds the node's address permanently, and forwards
+ * connections to the running node.
  */
 export class TestNode {
   readonly #opener = memoryStoreOpener();
@@ -31,14 +33,17 @@ export class TestNode {
 
   constructor(readonly id: string) {}
 
-  /** Takes a free port. */
+  /**
+   * Starts the relay on a free port, and returns the node's member entry. Node n1 is in zone z1,
+   * and so on.
+   */
   async listen(): Promise<Member> {
     await once(this.#relay.listen(0, HOST), 'listening');
     const { port } = this.#relay.address() as AddressInfo;
     return { id: this.id, address: `${HOST}:${port}`, zone: this.id.replace('n', 'z') };
   }
 
-  /** Does nothing if the node runs. */
+  /** Starts the node, unless it is already running. */
   start(members: readonly Member[], clock: Clock, log: Log | undefined): Promise<RunningNode> {
     const options = {
       cluster: 'test',
@@ -49,7 +54,8 @@ export class TestNode {
       maxValueBytes: DEFAULT_LIMITS.maxValueBytes,
       tempo: TEMPO,
       listen: { host: HOST, port: 0 },
-      // No path lies below this one, so whatever looks for files finds none.
+      // No path exists below the null device, so code that looks for files in the data folder finds
+      // none.
       data: devNull,
       graceMs: 0,
       unsafeFaults: true,
@@ -63,7 +69,10 @@ export class TestNode {
     this.#faults.settings = { ...this.#faults.settings, dropTo: ids, dropFrom: ids };
   }
 
-  /** Breaks its connections at once, without the answers that are due. */
+  /**
+   * Simulates a crash: breaks the node's connections immediately, without sending pending
+   * responses, and stops it.
+   */
   kill(): Promise<void> {
     for (const socket of this.#sockets) socket.destroy();
     // A failed start was reported by `start`.

@@ -1,3 +1,6 @@
+// The public entry point for application tests: an in-memory cluster with a controllable clock,
+// node crashes and network partitions. See `startTestStore`.
+
 /// <reference lib="esnext.disposable" preserve="true" />
 // oxlint-disable-next-line import/no-unassigned-import -- loading it is the purpose
 import '../io/node-globals.cjs';
@@ -111,10 +114,14 @@ class Store implements TestStore {
   readonly #strict: boolean | undefined;
   readonly #connections: Kv<string>[] = [];
   readonly #clock: Clock = { ...systemClock, wallMs: () => this.now(), isShared: true };
-  /** Never started. It stands in for the nodes that a connection must not reach. */
+  /**
+   * A node that is never started. A connection that is restricted to some nodes is redirected here
+   * when it dials any other.
+   */
   readonly #nowhere = new TestNode('nowhere');
   #nowhereAt = '';
   #members: readonly Member[] = [];
+  /** The total time by which `advance` has moved the store's clock. */
   #aheadMs = 0;
   #isPartitioned = false;
   #closing: Promise<void> | undefined;
@@ -212,6 +219,7 @@ class Store implements TestStore {
     await Promise.all([...this.#nodes, this.#nowhere].map((node) => node.close()));
   }
 
+  /** Waits until every running node is serving and connected to all its peers. */
   async #ready(): Promise<void> {
     const deadlineMs = systemClock.monotonicMs() + READY_WITHIN_MS;
     for (const node of this.#nodes) {

@@ -1,3 +1,7 @@
+// Changes the access record, the single stored record that holds the cluster's custom roles and
+// revocations. `kvctl role` and `kvctl revoke` update it by compare-and-set, and then poll every
+// node until the new version is in force there.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import {
   ACCESS_KEY,
@@ -22,23 +26,25 @@ import { note, printFields } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 
+/** How long to wait for each node to apply the change. */
 const IN_FORCE_WITHIN_MS = 10_000;
 const LOOK_MS = 100;
 
 interface ClusterState {
   readonly nodes: readonly NodeReport[];
-  /** The time of a node, because the clock of this machine may be wrong. */
+  /** The current time according to a node, because this machine's clock may be wrong. */
   readonly wallMs: number;
 }
 
 export interface AccessChange {
   /**
-   * Makes the new record from the stored one. It is called again if another admin was faster.
+   * Builds the new record from the stored one. It is called again if a concurrent change wins the
+   * compare-and-set.
    */
   readonly edit: (stored: Uint8Array | undefined, cluster: ClusterState) => AccessRecord;
   /** The name that the change revokes. It may be a member, or the identity of this command. */
   readonly revokes?: string;
-  /** Only print what would change. */
+  /** If true, the change is printed but not stored. */
   readonly isDryRun?: boolean | undefined;
 }
 
@@ -47,6 +53,7 @@ interface Difference {
   readonly removed: readonly RemovedRules[];
 }
 
+/** Decodes the stored access record. A missing record is empty, and an invalid one throws. */
 export function storedAccess(stored: Uint8Array | undefined): AccessRecord {
   try {
     return stored === undefined ? EMPTY_ACCESS : decodeAccess(stored);
@@ -62,7 +69,8 @@ export function storedAccess(stored: Uint8Array | undefined): AccessRecord {
 /** Returns the status of each node and the cluster's time. Throws if a node would ignore roles. */
 export async function reportNodesWithRoles(settings: Settings): Promise<ClusterState> {
   const { cluster, nodes } = await reportNodes(settings);
-  // Nodes check this too, but one of an earlier release would store the record like any value.
+  // Nodes check this too, but a node of an earlier release would store the record as an ordinary
+  // value.
   const older = nodes.filter(
     ({ report }) => report && report.upgrade?.knows.includes('access') !== true,
   );
@@ -76,7 +84,7 @@ export async function reportNodesWithRoles(settings: Settings): Promise<ClusterS
   return { nodes, wallMs };
 }
 
-/** Stores the change, waits until every node follows it, and prints what happened. */
+/** Stores the change, waits until every node has applied it, and prints the result. */
 export async function changeAccess(settings: Settings, change: AccessChange): Promise<void> {
   const cluster = await reportNodesWithRoles(settings);
   if (change.isDryRun) return previewAccess(settings, change, cluster);
@@ -86,7 +94,7 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
   );
   const isForPeople = (settings.output ?? 'table') === 'table';
   if (isForPeople) note('Stored. Waiting for all nodes to apply it ...');
-  // The others cut a revoked member off, so it may never learn of the change.
+  // The other nodes disconnect a revoked member, so it may never learn of the change.
   const asked = nodes.filter(({ id }) => id !== change.revokes);
   const reasons = await Promise.all(
     asked.map((node) => untilInForce(node, version, settings, change)),
@@ -137,7 +145,10 @@ function changeFields(changes: readonly string[]): (readonly [string, string])[]
   return (changes.length > 0 ? changes : ['none']).map((text) => ['change', text]);
 }
 
-/** A change can be in force and still keep nobody out. */
+/**
+ * Warns if the change may keep nobody out, because nodes are insecure or the revoked name is
+ * unknown.
+ */
 function warnOfNoEffect(
   nodes: readonly NodeReport[],
   { revokes }: AccessChange,
@@ -147,7 +158,7 @@ function warnOfNoEffect(
   if (open.length > 0) {
     note(`warning: anybody can still read and write without an identity on ${open.join(', ')}`);
   }
-  // There is no list of users, so a misspelt name cannot be refused.
+  // There is no list of users, so a misspelled name cannot be rejected.
   const known = [...idsOf(nodes), ...certificatesInUse(nodes).map(({ name }) => name)];
   if (revokes !== undefined && !known.includes(revokes) && !certifiedMember(identity, revokes)) {
     note(
@@ -173,7 +184,10 @@ export async function storeAccess(
   }
 }
 
-/** Resolves with undefined once the node follows this version or a later one, or with why not. */
+/**
+ * Polls a node until it enforces this version of the access record or a later one. Resolves with
+ * undefined on success, and otherwise with the reason for the failure.
+ */
 export function untilInForce(
   member: NodeReport,
   version: string,
@@ -195,10 +209,12 @@ export function untilInForce(
         if (access.version >= version) return undefined;
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
-        // An admin that revokes its own name sees the effect: a node that has answered it refuses it.
+        // If an admin revokes its own name, a rejection by a node that accepted it earlier proves
+        // that the change is in force.
         if (isOwn && report !== undefined && error.code === 'UNAUTHENTICATED') {
           if (!endpoint.includes('/')) return undefined;
-          // The node that forwards has refused, which says nothing about the member.
+          // The endpoint is `HOST:PORT/ID`, so the rejection came from the forwarding node. Query
+          // the member directly.
           return untilInForce({ ...member, endpoint: address }, version, settings, change);
         }
         reason = error.message;

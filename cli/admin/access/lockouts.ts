@@ -1,11 +1,19 @@
+// Helps `kvctl role` and `kvctl restore` load revocations from a file without unknowingly locking
+// out a member or the running command. A revocation rejects all certificates of a name that were
+// issued before a given time.
+
 import type { AccessRecord } from '../../../src/core/access/access-record.js';
 import type { NodeReport } from '../node-reports.js';
 import { note } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 
+/** The time of each revocation in milliseconds, by revoked name. */
 type Revoked = AccessRecord['revoked'];
 
-/** The issue time of a certificate that cannot be seen. Any revocation may cover it. */
+/**
+ * The issue time assumed for a certificate that cannot be inspected, so that any revocation covers
+ * it.
+ */
 const UNKNOWN = 0;
 
 /**

@@ -1,3 +1,8 @@
+// Derives findings (problems, each with advice) from the status of all nodes, for `kvctl doctor`
+// and the web console. Each rule is a function that yields the findings of one kind. This file
+// holds the rules about single nodes, and merges their results with those of the other rule files
+// in this folder.
+
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
 import { folderGoneAdvice } from '../../../src/core/rebuild-advice.js';
@@ -12,15 +17,22 @@ import { witnessesOf, type Finding } from '../verdict.js';
 import { copyFindings, isCopy, orRescue, splitReason } from '../next-step.js';
 import { reaches } from '../peers.js';
 
+/** A larger clock offset is reported. */
 const CLOCK_OFF_MS = 100;
+/** Two replicas are reported if anti-entropy has not found or made them equal for this long. */
 const NOT_REPAIRED_MS = 10 * 60_000;
+/** Mixed releases are reported once every node has been up for this long. */
 const MIXED_MS = 60 * 60_000;
 
-/** All that is wrong: first what fails, each followed by its consequences, then the warnings. */
+/**
+ * Returns all findings. Failures come before warnings, and each cause is followed by its
+ * consequences.
+ */
 export function findingsOf(look: Look): Finding[] {
   const rules = [state, clock, hints, differences, certificates];
   const links = [...linkFindings(look)];
-  // A copy withholds the addresses of the members, so it cannot tell whether they run.
+  // A stale copy (a process on an old data folder of a member) withholds the members' addresses. If
+  // only such copies respond, a member without an address may well be running.
   const hidesAddresses = running(look).length > 0 && running(look).every(isCopy);
   const silent = look.nodes.filter(
     (node) => isSilent(node, look) && !(hidesAddresses && node.address === NO_ADDRESS),
@@ -37,7 +49,7 @@ export function findingsOf(look: Look): Finding[] {
     ...loadFindings(look),
   ];
   all.push(...tombstoneFindings(look, all));
-  // Several nodes report the same certificate, and both of two replicas the same difference.
+  // Several nodes can report the same certificate, and both replicas of a pair the same difference.
   const unique = [...new Map(all.map((each) => [each.sentence, each])).values()];
   const causes = unique.filter(({ because }) => because === undefined);
   const ordered = causes
@@ -46,11 +58,15 @@ export function findingsOf(look: Look): Finding[] {
   return [...new Set(ordered)];
 }
 
-/** A node that only this machine cannot reach is no trouble of the cluster. */
+/**
+ * Whether a member sent no status. A member that its peers reach, but this machine cannot, does not
+ * count.
+ */
 function isSilent({ id, report, isOutOfReach }: SeenMember, look: Look): boolean {
   return !report && !(isOutOfReach && witnessesOf(look, id).length > 0);
 }
 
+/** Builds the finding for a member that sent no status, naming the most likely cause. */
 function silence(
   { id, address, reason = '', failure, isOutOfReach }: SeenMember,
   look: Look,
@@ -105,11 +121,15 @@ function silence(
   );
 }
 
+/** Returns `nodeId` if that member is unresponsive, for use as the `because` of a finding. */
 function ifSilent(look: Look, nodeId: string): string | undefined {
   return look.nodes.find((node) => node.id === nodeId && isSilent(node, look))?.id;
 }
 
-/** A silent member without which too few replicas of some partition are left to rebuild `id`. */
+/**
+ * Finds an unresponsive member without which some partition has too few replicas to rebuild node
+ * `id`.
+ */
 function missingSource(id: string, look: Look): string | undefined {
   for (const ids of replicaSets(look).filter((each) => each.includes(id))) {
     const silent = ids.filter((other) => ifSilent(look, other));
@@ -122,6 +142,7 @@ function isRefused({ peers }: Running['report']): boolean {
   return peers.some((peer) => peer.state === 'refused');
 }
 
+/** Reports a node that is not serving. Quarantine and stale copies are covered by other rules. */
 function* state(node: Running, look: Look): Iterable<Finding> {
   const { id, report } = node;
   const { reason } = report;
@@ -187,9 +208,11 @@ function* clock({ id, report }: Running): Iterable<Finding> {
   };
 }
 
+/** Reports pending hints that have grown since the node's previous status. */
 function* hints(node: Running, look: Look, links: readonly Finding[]): Iterable<Finding> {
   const { id, report, before } = node;
-  // Replicas that a member change is filling have hints waiting, and cannot be compared.
+  // During a membership change, replicas that are still being filled are expected to have pending
+  // hints.
   if (before === undefined || report.memberChange?.change) return;
   for (const { target, keys } of report.hints.owed) {
     const more = keys - (before.hints.owed.find((one) => one.target === target)?.keys ?? 0);
@@ -210,6 +233,7 @@ function* hints(node: Running, look: Look, links: readonly Finding[]): Iterable<
   }
 }
 
+/** Reports corrupt records, and pairs of replicas that have not been in sync for a long time. */
 function* differences({ id, report }: Running, look: Look): Iterable<Finding> {
   const about = {
     trouble: 'replicas-differ',
@@ -258,7 +282,7 @@ function* certificates({ id, report: { identity } }: Running, look: Look): Itera
   }
 }
 
-/** An upgrade has stalled if releases differ, and no node has been restarted for a long time. */
+/** Reports a stalled upgrade: releases differ, and no node has been restarted for a long time. */
 function* releases(look: Look): Iterable<Finding> {
   const reports = running(look).map(({ report }) => report);
   const other = reports.find(({ release }) => release !== reports[0]?.release);

@@ -1,3 +1,8 @@
+// Detects weaknesses in a cluster's layout, which is its nodes, zones and replication factor. The
+// checks read the fault-tolerance report, which gives the share of keys available at each
+// consistency level, now and after losing a node or zone. `doctor`, `cluster status` and the
+// preview of a membership change show the results.
+
 import {
   membersIn,
   reportTolerance,
@@ -12,7 +17,7 @@ import type { Finding } from '../verdict.js';
 import { formatItems, formatNames } from '../../output/format.js';
 import { formatShare } from '../tolerance/tolerance-view.js';
 
-/** A figure of the report that should be 100 %. */
+/** A cell of the fault-tolerance report that should be 100%. */
 interface Goal {
   readonly level: Consistency;
   readonly field: 'now' | 'afterNodeLoss' | 'afterZoneLoss';
@@ -22,7 +27,10 @@ interface Goal {
 interface Risk extends Pick<Finding, 'sentence' | 'advice'> {
   readonly trouble: (typeof TROUBLES)[number];
   readonly goal: Goal;
-  /** `mistake`: probably not intended. `trade-off`: worth knowing. `usual`: not worth a line. */
+  /**
+   * A `mistake` is probably unintended, and becomes a finding. A `trade-off` becomes a note. A
+   * `usual` risk is reported only if a change makes it worse.
+   */
   readonly kind: 'mistake' | 'trade-off' | 'usual';
 }
 
@@ -43,7 +51,7 @@ export function isAboutLayout(finding: Finding): boolean {
   return TROUBLES.some((trouble) => trouble === finding.trouble);
 }
 
-/** The limits of a layout that is probably intended. */
+/** Describes the limitations of the layout that are probably intended. */
 export function describeTradeOffs(look: Look): string[] {
   return findRisks(placementOf(look), levelsInUse(look))
     .filter(({ kind }) => kind === 'trade-off')
@@ -53,7 +61,8 @@ export function describeTradeOffs(look: Look): string[] {
 /** Warns of probable mistakes in the planned layout, and of whatever it makes worse. */
 export function warnOfLayout(look: Look, planned: Placement): string[] {
   const [before, after] = [reportTolerance(placementOf(look)), reportTolerance(planned)];
-  // Two regions have accepted this risk already, so it matters only if it grows.
+  // A cluster of two regions has already accepted the risk of losing a zone, so warn only if it
+  // grows.
   const accepted = findRisks(placementOf(look), levelsInUse(look)).find(
     ({ trouble, kind }) => trouble === 'zone-loss' && kind === 'trade-off',
   );
@@ -76,7 +85,7 @@ function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
     return share === 0 ? 'all keys' : `up to ${formatShare(1 - share)} of the keys`;
   };
 
-  // With too few replicas the other goals are out of reach, and would only repeat this one.
+  // With too few replicas the other goals cannot be met either, so only this risk is reported.
   if (misses(SURVIVES_NODE)) {
     return [
       {
@@ -92,6 +101,7 @@ function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
     ];
   }
 
+  // Zones count as regions if each can serve LOCAL_QUORUM after losing a node.
   const hasRegions = !misses({ level: 'LOCAL_QUORUM', field: 'afterNodeLoss' });
   const zoneLoss: Risk = {
     trouble: 'zone-loss',
@@ -133,7 +143,10 @@ function worstShare(report: readonly Tolerance[], { level, field }: Goal): numbe
   return Math.min(...report.filter((row) => row.level === level).map((row) => row[field]));
 }
 
-/** The levels of requests since the nodes started. Those on the local cluster are experiments. */
+/**
+ * Returns the consistency levels requested since the nodes started. Requests to `kvctl dev cluster`
+ * are experiments, and do not count.
+ */
 function levelsInUse(look: Look): Set<string> {
   if (isLocalCluster(look)) return new Set();
   const durations = running(look).flatMap(({ report }) => report.load?.durations ?? []);

@@ -1,3 +1,7 @@
+// The rules of `kvctl doctor` for the links between running nodes. They report refused connections,
+// wrong addresses, slow links and cuts (pairs of nodes that cannot reach each other in one or both
+// directions).
+
 import { DEFAULT_TIMEOUT_MS } from '../../../src/core/limits.js';
 import { formatDuration, formatNames } from '../../output/format.js';
 import { addressIn, running, type Look, type Running } from '../look.js';
@@ -6,15 +10,16 @@ import { isLocalCluster } from './setting-findings.js';
 import type { Finding } from '../verdict.js';
 import { heardAgoMs, reaches } from '../peers.js';
 
-/** Round trips of the longest request, an `atomic` of several keys. */
+/** The number of round trips in the longest request, an `atomic` on several keys. */
 const MOST_ROUND_TRIPS = 6;
+/** After this long without a ping from a peer, a node is considered not to receive from it. */
 const SILENT_MS = 3_000;
 const INJECTED = 'This fault was injected, and lasts until it is healed.';
 
-/** For each node, the others with which its calls fail. */
+/** For each node, the peers with which it has a broken link. */
 type Cuts = Map<Running, Set<Running>>;
 
-/** What is wrong between nodes that run. */
+/** Yields a finding for each problem on a link between two responding nodes. */
 export function* linkFindings(look: Look): Iterable<Finding> {
   const nodes = new Map(running(look).map((node) => [node.id, node]));
   const cuts: Cuts = new Map(running(look).map((node) => [node, new Set()]));
@@ -27,7 +32,8 @@ export function* linkFindings(look: Look): Iterable<Finding> {
   for (const node of nodes.values()) {
     for (const link of node.report.peers) {
       const peer = nodes.get(link.nodeId);
-      // A copy has a finding of its own. Its links must not be mended.
+      // A stale copy (a process on an old data folder) has its own finding, and must stay
+      // disconnected.
       if (peer === undefined || isCopy(node) || isCopy(peer)) continue;
       if (link.state === 'refused') {
         yield {
@@ -51,8 +57,10 @@ export function* linkFindings(look: Look): Iterable<Finding> {
         if ([node, peer].some(({ report }) => report.state !== 'serving')) continue;
         cuts.get(node)?.add(peer);
         cuts.get(peer)?.add(node);
+      // The order of the ids makes each pair appear only once.
       } else if (node.id < peer.id) {
-        // Distance is no fault, until requests do not fit their timeout.
+        // High latency is a problem only if it was injected, or if requests would exceed their
+        // timeout.
         const isInjected = [node, peer].some(({ report }) => report.conditions?.injected.delayMs);
         if (!isInjected && MOST_ROUND_TRIPS * link.roundTripMs < DEFAULT_TIMEOUT_MS) continue;
         yield {
@@ -69,7 +77,9 @@ export function* linkFindings(look: Look): Iterable<Finding> {
   yield* cutFindings(cuts, look);
 }
 
-/** Reports a cut once, at the node with more cuts. So an isolated node makes one finding. */
+/**
+ * Reports each cut once, at the node with more cuts, so that an isolated node produces one finding.
+ */
 function* cutFindings(cuts: Cuts, look: Look): Iterable<Finding> {
   for (const [node, others] of [...cuts].sort(([, a], [, b]) => b.size - a.size)) {
     for (const other of others) cuts.get(other)?.delete(node);

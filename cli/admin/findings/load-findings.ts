@@ -1,3 +1,7 @@
+// The rules of `kvctl doctor` for load and resources: overload, stuck transactions, slow disks, a
+// blocked event loop, shortages of disk, files or memory, and hot keys. Rules that need a rate
+// compare a node's current status (`report`) with the one taken shortly before (`before`).
+
 import { memoryForIndex, planMemory } from '../../../src/core/memory-plan.js';
 import { meanMs, sum } from '../../../src/observe/histogram.js';
 import type { LoadStatus } from '../../../src/wire/messages/reports.js';
@@ -6,21 +10,35 @@ import { formatBytes, formatCount, formatDuration, formatItems } from '../../out
 import { lately, running, type Look, type Running } from '../look.js';
 import { diskHangs, type Finding } from '../verdict.js';
 
-/** A disk is slow if it takes this many times as long as the cluster's best one usually does. */
+/**
+ * A disk is slow if a sync takes this many times the mean sync time of the cluster's fastest disk.
+ */
 const SLOW_SYNC_TIMES = 4;
-/** Shorter syncs are not worth a finding, however quick the others are. */
+/** Shorter syncs are never reported, however fast the other disks are. */
 const HARMLESS_SYNC_MS = 50;
+/**
+ * If the commit in progress has run for longer, its duration is used in place of the mean sync
+ * time.
+ */
 const LONG_COMMIT_MS = 1_000;
-/** Replicas settle an intent within seconds, unless they cannot reach its decision. */
+/**
+ * Replicas resolve an intent (a transaction's provisional write) within seconds, unless they cannot
+ * reach the transaction's decision record.
+ */
 const OLD_INTENT_MS = 10_000;
+/** A longer pause of the event loop is reported. */
 const BLOCKED_MS = 500;
-/** With fewer reads of the disk between two looks, more memory would change little. */
+/** With fewer disk reads between two statuses, more memory would help little. */
 const BUSY_READS = 100;
-/** The first key of an ordinary Zipf distribution stays below this share of all requests. */
+/**
+ * A key is hot above this share of all requests. The top key of an ordinary Zipf distribution stays
+ * below it.
+ */
 const HOT_SHARE = 0.15;
 /** With fewer samples, the key has too few requests to matter. */
 const HOT_SAMPLES = 50;
 
+/** A finding whose node is filled in by the caller. */
 type OfNode = Omit<Finding, 'node'>;
 
 export function* loadFindings(look: Look): Iterable<Finding> {
@@ -70,7 +88,8 @@ function* delays(node: Running, { disk, loop }: LoadStatus, slowSyncMs: number):
   const { id } = node;
   const isLong = disk.committingMs > LONG_COMMIT_MS + loop.worstMs;
   const syncMs = isLong ? disk.committingMs : meanMs(lately(node, (load) => [load.disk.sync]));
-  // A busy node notices late that a sync has ended, so it seems to take this much longer.
+  // A busy event loop notices the end of a sync late, which inflates the measured time by this
+  // much.
   const lagMs = 2 * meanMs(lately(node, (load) => [load.loop.delay]));
   if (diskHangs(node.report)) {
     yield {
@@ -123,6 +142,10 @@ function* shortages({ id, report }: Running, { resources: has }: LoadStatus): It
   }
 }
 
+/**
+ * Reports a `--memory` setting that exceeds the machine's, is exceeded by the node, or is too small
+ * to index all keys.
+ */
 function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable<OfNode> {
   const { id, report, before = report } = node;
   const setting = formatBytes(has.memorySettingBytes);
@@ -144,7 +167,7 @@ function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable
   const records = (report.contents?.keys ?? 0) + (report.contents?.tombstones ?? 0);
   const isFull = has.indexCapacity > 0 && records > has.indexCapacity;
   if (!isFull || report.storeReads - before.storeReads < BUSY_READS) return;
-  // With room for a quarter more keys.
+  // Suggest enough memory to index 25% more keys than the node has now.
   const { indexBytes } = planMemory(has.memorySettingBytes);
   const needed = memoryForIndex((1.25 * indexBytes * records) / has.indexCapacity);
   yield {
@@ -154,7 +177,10 @@ function* memorySetting(node: Running, { resources: has }: LoadStatus): Iterable
   };
 }
 
-/** Shares are of the whole cluster. SDKs send a key to one node, where its share is higher. */
+/**
+ * Reports hot keys. Shares are computed over the whole cluster, because SDKs send a key to one
+ * node, where its share is higher.
+ */
 export function* hotKeys({ nodes }: Look): Iterable<Finding> {
   const sampled = sum(nodes.map(({ slow }) => slow?.sampled ?? 0));
   const entries = nodes

@@ -1,13 +1,22 @@
+// The rules of `kvctl doctor` for configuration: dangerous flags, rate limits that reject calls,
+// settings that a node ignores, and settings that differ between nodes.
+
 import { adviseOnIgnored, describeIgnored } from '../../../src/node/ignored-settings.js';
 import type { IgnoredSetting } from '../../../src/wire/messages/reports.js';
 import { formatDuration, formatItems, formatNames } from '../../output/format.js';
 import { running, type Look, type Running } from '../look.js';
 import type { Finding } from '../verdict.js';
 
-/** Refusals come in bursts, which a look of one second would often miss. */
+/**
+ * Rate limit rejections are reported for this long. They come in bursts, which a one-second sample
+ * would often miss.
+ */
 const LIMITED_WITHIN_MS = 60_000;
 
-/** Settings that must be the same on all nodes, with what happens otherwise. */
+/**
+ * Settings that must be equal on all nodes: the name, its field in the node's `Welcome` message,
+ * and the effect of a mismatch.
+ */
 const SHARED = [
   ['max-value-bytes', 'maxValueBytes', 'A large value is taken or refused, depending on the node.'],
   ['max-drift-ms', 'maxDriftMs', 'They disagree on which clocks and stamps are wrong.'],
@@ -36,13 +45,18 @@ export function* settingFindings(look: Look): Iterable<Finding> {
   }
 }
 
-/** Settings from before a member change. They are no mistake, because the change was deliberate. */
+/**
+ * Describes settings that a membership change has made obsolete. They are notes rather than
+ * findings, because the change was deliberate.
+ */
 export function describeOutdatedSettings(look: Look): string[] {
   const outdated = ignoredSettings(look, ({ original }) => original);
   return outdated.map(({ sentence, advice }) => `${sentence} ${advice}`);
 }
 
-/** One finding for each setting, however many nodes have it. */
+/**
+ * Returns one finding for each ignored setting that matches the filter, however many nodes have it.
+ */
 function ignoredSettings(look: Look, isWanted: (setting: IgnoredSetting) => boolean): Finding[] {
   const groups = new Map<string, { node: string; others: string[]; advice: string }>();
   for (const { id, report } of running(look)) {
@@ -61,7 +75,10 @@ function ignoredSettings(look: Look, isWanted: (setting: IgnoredSetting) => bool
   }));
 }
 
-/** The cluster of `kvctl dev cluster`, which exists to be broken, and always takes faults. */
+/**
+ * Whether this is the cluster of `kvctl dev cluster`, which is meant for failure experiments and
+ * always allows fault injection.
+ */
 export function isLocalCluster({ cluster, nodes }: Look): boolean {
   return (
     cluster.clusterName === 'local' &&
@@ -94,6 +111,7 @@ function* rateLimits({ id, report, before }: Running): Iterable<Finding> {
     yield {
       trouble: 'rate-limited',
       node: id,
+      // The limit counts as failing now only if it rejected a call since the previous status.
       fails: agoMs < report.uptimeMs - (before ?? report).uptimeMs,
       sentence: `The rate limit of role ${role} has refused ${formatItems(calls, 'call')} on ${id}, the last one ${formatDuration(agoMs)} ago.`,
       advice: `Raise it with kvctl role grant ${role} --per-second CALLS, or slow down the clients of that role.`,

@@ -4,8 +4,11 @@ import { reaches } from '../peers.js';
 import type { Finding } from '../verdict.js';
 
 /**
- * Names the nodes that hold up garbage collection: tombstones are dropped only when all replicas
- * of their partition agree. `causes` are the other findings, which say why a node is absent.
+ * The rule of `kvctl doctor` that reports failed nodes which block garbage collection. Tombstones
+ * are dropped only when all replicas of their partition agree.
+ *
+ * `causes` holds the findings of the other rules. A node is examined only if one of them reports
+ * its failure as a root cause.
  */
 export function* tombstoneFindings(look: Look, causes: readonly Finding[]): Iterable<Finding> {
   const sets = replicaSets(look);
@@ -13,6 +16,8 @@ export function* tombstoneFindings(look: Look, causes: readonly Finding[]): Iter
     const { id } = absent;
     if (!causes.some(({ node, fails, because }) => node === id && fails && !because)) continue;
     const sharing = new Set(sets.filter((ids) => ids.includes(id)).flat());
+    // Among the nodes that share a partition with the failed node and cannot work with it, pick the
+    // one with the most tombstones.
     const [fullest] = running(look)
       .filter(
         (node) => node.id !== id && sharing.has(node.id) && !(absent.report && reaches(node, id)),

@@ -1,3 +1,6 @@
+// Estimates how much disk space each node needs for a planned membership change. The preview of the
+// change uses this to warn about disks that would fill up.
+
 import type { Placement } from '../../../src/core/cluster/placement.js';
 import { EVERY_PARTITION } from '../../../src/core/members/member-list.js';
 import { planMemory } from '../../../src/core/memory-plan.js';
@@ -6,17 +9,23 @@ import { sum } from '../../../src/observe/histogram.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import type { SeenMember } from '../look.js';
 
-/** The disk use of one node around a member change. */
+/** The disk use of one node before and after a membership change. */
 export interface DiskForecast {
   readonly node: string;
   readonly partitionsBefore: number;
   readonly partitionsAfter: number;
+  /** The estimated size of the store after the change. */
   readonly expectedBytes: number;
-  /** What it copies. It deletes the partitions that it gives up only afterwards. */
+  /**
+   * The bytes that the node must copy. It deletes the partitions that it gives up only afterwards.
+   */
   readonly incomingBytes: number;
-  /** Undefined if the node does not report it. */
+  /** The current size of the store. Undefined if the node does not report it. */
   readonly storeBytes: number | undefined;
-  /** Free space beyond the reserve that it will need. Undefined if the node does not report it. */
+  /**
+   * The free space beyond the reserve that the node will need. Undefined if the node does not
+   * report it.
+   */
   readonly roomBytes: number | undefined;
 }
 
@@ -59,7 +68,10 @@ function partitionsOf(id: string, { members, preference }: Placement): number[] 
   return EVERY_PARTITION.filter((partition) => preference[partition]?.includes(index));
 }
 
-/** The reserve for compactions grows with the store, so the present one would be too small. */
+/**
+ * Returns the free bytes that incoming data can use. The reserve for compactions grows with the
+ * store, so it is computed for the future size.
+ */
 function roomFor(
   incomingBytes: number,
   { load, storeBytes }: NodeStatusReport,

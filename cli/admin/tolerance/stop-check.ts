@@ -1,3 +1,7 @@
+// Decides whether a set of nodes can stop without making any key unavailable, for `kvctl cluster
+// ok-to-stop` and `prepare-stop`. A "share" is the fraction of keys, from 0 to 1, that stay
+// available at a consistency level.
+
 import {
   countsFor,
   membersIn,
@@ -19,13 +23,17 @@ import { formatShare } from './tolerance-view.js';
 import { findUnavailable, type UnavailableNode } from './unavailable-nodes.js';
 
 export interface StopCheck {
-  /** `never`: not even if all other nodes were healthy, so waiting cannot help. */
+  /**
+   * Whether it is safe to stop. `never` means not even if all other nodes were healthy, so waiting
+   * cannot help.
+   */
   readonly answer: 'yes' | 'not-now' | 'never';
   readonly reason: string;
   /** For `not-now`: the other nodes that cannot be counted on. */
   readonly unavailable: readonly UnavailableNode[];
 }
 
+/** The consistency level and zone that must stay available, if the user named them. */
 export type Wanted = Pick<Settings, 'consistency' | 'zone'>;
 
 /** Returns a reason not to count on a serving node, which completes a sentence that begins with its id. */
@@ -73,7 +81,10 @@ export function unsafeBecause(reason: string): StopCheck {
   return { answer: 'not-now', reason, unavailable: [] };
 }
 
-/** The member change in progress, if there is one. Nodes with an outdated list cannot tell. */
+/**
+ * Describes the membership change in progress, if any. Nodes with an outdated member list are
+ * ignored.
+ */
 export function findChange(look: Look): string | undefined {
   for (const node of running(look)) {
     const lead = listLeadOf(node, look);
@@ -83,14 +94,18 @@ export function findChange(look: Look): string | undefined {
   return undefined;
 }
 
-/** By how many versions the node's member list is ahead of the one that the look is based on. */
+/**
+ * Returns by how many versions the node's member list is ahead of the one in the cluster status.
+ * Negative if it is behind.
+ */
 export function listLeadOf({ report }: SeenMember, { cluster }: Look): number {
   return report?.memberChange ? report.memberChange.listVersion - cluster.placementVersion : 0;
 }
 
 /**
- * Stricter than `cluster status`, because a wrong yes causes an outage. A link counts only with a
- * recent ping, and a node only if it can answer for every one of its keys.
+ * Returns the nodes that cannot be counted on. This is stricter than `cluster status`, because a
+ * wrong yes causes an outage. A link counts only with a recent ping, and a node only if it can
+ * serve every one of its keys.
  */
 function findUnreliable(
   look: Look,

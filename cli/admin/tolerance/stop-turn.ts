@@ -1,3 +1,8 @@
+// Decides which of several nodes that want to stop goes first, for `kvctl cluster prepare-stop`.
+// There is no lock, because a cluster that is shutting down has no quorum. Instead, each node
+// publishes an intent (`none`, `waiting` or `stopping`) in its status, and each caller reads the
+// intents of the others.
+
 import type { NodeStatusReport, StopIntent } from '../../../src/wire/messages/reports.js';
 import type { Look, SeenMember } from '../look.js';
 import { reaches } from '../peers.js';
@@ -29,7 +34,8 @@ export interface StopTurn {
 export function decideTurn(look: Look, id: string, wanted: Wanted): StopTurn {
   const others = look.nodes.filter((node) => node.id !== id);
   const isLast = others.every((node) => isDown(node, look));
-  // A member that went down without taking its turn is an outage, and no sign of a shutdown.
+  // If all other members are down or leaving, the cluster is shutting down. A member that went down
+  // without taking its turn is an outage, and does not count as leaving.
   if (isLast || others.every((node) => isLeaving(node, look)))
     return {
       check: safeBecause('no other member is staying up, so the whole cluster will be down'),
@@ -78,6 +84,9 @@ function intentOf({ report }: SeenMember): StopIntent {
   return report?.conditions?.stopIntent || 'none';
 }
 
+/**
+ * Excludes the given nodes, and nodes that started too recently for clients to have reconnected.
+ */
 function excluding(stopping: readonly SeenMember[]): Exclusion {
   return (node) => {
     if (stopping.includes(node)) return 'is about to stop';

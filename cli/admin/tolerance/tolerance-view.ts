@@ -1,16 +1,23 @@
+// Formats the fault-tolerance report for the terminal and the web console. The report gives the
+// share of keys that are available at each consistency level: now, after losing a node, and after
+// losing a zone.
+
 import type { Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { isLocal } from '../../../src/core/quorums/consistency.js';
 import { formatNames } from '../../output/format.js';
 import { figure, renderTable } from '../../output/output.js';
 import type { ToleranceRow } from '../view-types.js';
 
-/** A percentage that is 0 % only for no keys, and 100 % only for all keys. */
+/** Formats a fraction as a percentage. Rounding never produces 0% or 100%, so those are exact. */
 export function formatShare(share: number): string {
   const percent = Math.round(100 * share);
   return `${share > 0 && share < 1 ? Math.min(Math.max(percent, 1), 99) : percent} %`;
 }
 
-/** The report as text. Figures that differ from `before` show both values. Equal zones share a row. */
+/**
+ * Converts the report to rows of text. A value that differs from `before` is shown as `old -> new`.
+ * Zones with equal values share a row.
+ */
 export function formatTolerance(after: readonly Tolerance[], before = after): ToleranceRow[] {
   const rows = new Map<string, { cells: Omit<ToleranceRow, 'zones'>; zones: Set<string> }>();
   for (const { level, zone } of [...after, ...before]) {

@@ -1,3 +1,7 @@
+// Determines which nodes cannot serve requests now, because they are down, not serving or cut off
+// by the network. The fault-tolerance report and the stop checks compute from this what share of
+// the keys is available.
+
 import {
   countsFor,
   reportTolerance,
@@ -29,8 +33,9 @@ export function reportLiveTolerance(look: Look): Tolerance[] {
 type Cuts = ReadonlyMap<string, ReadonlySet<string>>;
 
 /**
- * The nodes to leave out so that all others serve, and reach each other in both directions. If the
- * network is split, the side with the largest `shareWithout` stays, as it does in a load balancer.
+ * Returns the nodes to exclude so that all others are serving and reach each other in both
+ * directions. `shareWithout` gives the fraction of keys available without the given nodes. If the
+ * network is split, the side that serves the most keys is kept, as it is in a load balancer.
  */
 export function findUnavailable(
   nodes: readonly SeenMember[],
@@ -65,8 +70,9 @@ export function findUnavailable(
 }
 
 /**
- * Returns `first`, and further nodes until no broken link is left. It takes the node with the most
- * broken links first. With overlapping cuts, that may leave out more than necessary, but never too few.
+ * Returns `initial` plus further nodes to exclude, until no broken link is left. It greedily takes
+ * the node with the most broken links. With overlapping cuts, that may exclude more nodes than
+ * necessary, but never too few.
  */
 function leaveOutRemainingCuts(cuts: Cuts, first: ReadonlySet<string>): string[] {
   const leftOut = new Set(first);

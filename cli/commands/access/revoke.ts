@@ -1,8 +1,16 @@
+// `kvctl revoke` rejects all certificates that have been issued to a name so far. It stores the
+// time of the revocation in the access record, the replicated record that holds roles and
+// revocations.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import { changeAccess, storedAccess } from '../../admin/access/change-access.js';
 import { KvCommand } from '../../options/kv-command.js';
 
-/** Certificates state whole seconds. One from the second of the revocation counts as revoked. */
+/**
+ * Certificates record their issue time in whole seconds, and one issued in the second of the
+ * revocation counts as revoked. The command waits this long, so that certificates issued after it
+ * exits are valid.
+ */
 const NEXT_SECOND_MS = 1_000;
 
 export function revokeCommand(): KvCommand {
@@ -28,7 +36,8 @@ Example:
         edit(stored, { wallMs }) {
           nextSecond ??= sleep(NEXT_SECOND_MS);
           const { roles, revoked } = storedAccess(stored);
-          // After a clock was set back, an earlier time would let revoked certificates in again.
+          // Never move a revocation back in time. After a clock was set back, that would make
+          // revoked certificates valid again.
           const atMs = Math.max(wallMs, revoked.get(name) ?? wallMs);
           return { roles, revoked: new Map(revoked).set(name, atMs) };
         },

@@ -1,3 +1,8 @@
+// `kvctl role` and its subcommands list and change custom roles, which grant access to key
+// prefixes. Roles and certificate revocations are stored together in one replicated record, the
+// access record. `changeAccess` applies an `edit` function to that record and waits for the nodes
+// to enforce the result.
+
 import {
   ACCESS_KEY,
   accessToJson,
@@ -83,6 +88,7 @@ interface LoadOptions extends ChangeOptions {
 
 type RuleOptions = Partial<RoleRules> & ChangeOptions;
 
+/** Creates a subcommand that changes the access record, and therefore accepts `--dry-run`. */
 function changeCommand(name: string, description: string): KvCommand {
   return new KvCommand(name, description).option(
     '--dry-run',
@@ -90,6 +96,7 @@ function changeCommand(name: string, description: string): KvCommand {
   );
 }
 
+/** Creates a subcommand that takes a role name and the options that define its rules. */
 function ruleCommand(name: string, description: string, defaultLimit: string): KvCommand {
   return changeCommand(name, description)
     .argument('<name>', 'role name, as used in kvctl cert add --role')
@@ -200,6 +207,7 @@ function loadCommand(): KvCommand {
       const loaded = decodeAccess(
         await readWhole(openInput(file, ''), 2 * DEFAULT_LIMITS.maxValueBytes),
       );
+      // The names whose revocation could lock out a member or this command.
       let endangered: readonly string[] = [];
       await changeAccess(settings, {
         isDryRun: options.dryRun,
@@ -208,13 +216,15 @@ function loadCommand(): KvCommand {
           const essential = listEssentialCertificates(nodes, settings);
           endangered = addRevocations(current, loaded.revoked, essential).skipped;
           const wanted = new Map(loaded.revoked);
+          // With --spare-members, those names keep their current revocation state.
           for (const name of options.spareMembers ? endangered : []) {
             const atMs = current.get(name);
             if (atMs === undefined) wanted.delete(name);
             else wanted.set(name, atMs);
           }
           if (options.replaceRevocations) return { ...loaded, revoked: wanted };
-          // An old file must not let a name in again that was revoked since.
+          // Keep the current revocations, so that an old file cannot readmit a name that was
+          // revoked later.
           return { ...loaded, revoked: addRevocations(current, wanted, new Map()).revoked };
         },
       }).finally(() =>

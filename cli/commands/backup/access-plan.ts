@@ -1,3 +1,6 @@
+// Computes how `kvctl restore` merges a backup's roles and certificate revocations into the
+// cluster's access record, which stores both.
+
 import { isDeepStrictEqual } from 'node:util';
 import type { AccessRecord } from '../../../src/core/access/access-record.js';
 import { addRevocations } from '../../admin/access/lockouts.js';
@@ -9,13 +12,16 @@ export interface AccessPlan {
   readonly addedRevocations: readonly string[];
   /** Roles that the cluster defines differently. They keep the cluster's rules. */
   readonly conflictingRoles: readonly string[];
-  /** Revocations that would reject a certificate in `issuedAtMs`. */
+  /**
+   * The names whose revocation is left out, because it would reject a certificate that must stay
+   * valid.
+   */
   readonly skippedRevocations: readonly string[];
 }
 
 /**
  * Adds a saved access record to the current one, without changing a role or lifting a revocation.
- * `issuedAtMs` has the certificates that must stay valid, by name.
+ * `issuedAtMs` maps the name of each certificate that must stay valid to its issue time.
  */
 export function planAccess(
   current: AccessRecord,

@@ -1,3 +1,7 @@
+// Reads and verifies one backup file. The file consists of JSON lines: a header, then one line per
+// key in key order. The lines are grouped into pieces. Each piece is followed by a checksum line
+// with the SHA-256 of all preceding bytes, and the last checksum line also holds a summary.
+
 import { createHash } from 'node:crypto';
 import { decodeAccessIfValid } from '../../../src/core/access/access-record.js';
 import { refusal } from '../../output/failure.js';
@@ -14,21 +18,26 @@ import {
 import { latin1Of } from '../../../src/core/bytes.js';
 import { parseJson } from '../../input/json-text.js';
 
-/** More than a piece with the largest value, escaped. It bounds memory for any input. */
+/**
+ * Exceeds the size of a piece that contains the largest value, JSON-escaped. It bounds memory use
+ * for any input.
+ */
 const MAX_PIECE_BYTES = 16 * 1024 * 1024;
 const MAX_HEADER_BYTES = 64 * 1024;
 const SEAL = Buffer.from('\n{"sha256":');
 const LF = 0x0a;
 
-/** Reads the text of a file from its start. */
+/** Returns the uncompressed contents of a file. Each call reads from the start. */
 type Chunks = () => AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
 type Fields = Record<string, unknown>;
 
-/** Reads one file. It passes on no line before the hash of its piece has been checked. */
+/**
+ * An open backup file. It yields no line until the checksum of the line's piece has been verified.
+ */
 export class BackupFile {
-  /** Known once the file has been read to its end. */
+  /** Is set once the file has been read to its end. */
   summary: Summary | undefined;
-  /** The roles and revocations, if the file has them. Known at the same time as `summary`. */
+  /** The roles and revocations, if the file has them. It is set at the same time as `summary`. */
   access: SavedAccess | undefined;
 
   private constructor(
@@ -37,6 +46,7 @@ export class BackupFile {
     private readonly chunks: Chunks,
   ) {}
 
+  /** Reads and validates only the header. */
   static async open(name: string, chunks: Chunks): Promise<BackupFile> {
     let start = Buffer.alloc(0);
     for await (const chunk of chunks()) {
@@ -47,10 +57,15 @@ export class BackupFile {
     return new BackupFile(name, headerOf(name, firstLine), chunks);
   }
 
+  /** The time of the snapshot that this file saves. */
   get momentMs(): number {
     return Date.parse(this.header.at);
   }
 
+  /**
+   * Yields the key lines in batches, and checks their order and count. A line's `name` is its key
+   * as latin1 text.
+   */
   async *lines(): AsyncGenerator<Line[]> {
     let count = 0;
     let last = '';
@@ -70,28 +85,31 @@ export class BackupFile {
       throw damaged(this.name, 'has a different number of keys than it declares');
   }
 
-  /** Checks the hashes only. */
+  /** Reads the whole file and verifies its checksums, without parsing the key lines. */
   async verify(): Promise<Summary> {
     const pieces = this.#pieces();
     for (;;) if ((await pieces.next()).done === true) return this.summary as Summary;
   }
 
-  /** The lines of keys in each piece. */
+  /** Yields the key lines of each verified piece, without the header and checksum lines. */
   async *#pieces(): AsyncGenerator<Buffer> {
     const hash = createHash('sha256');
-    // Always begins with a line break, so that a seal at its start is found too.
+    // The unprocessed bytes. They always begin with a line break, so that a checksum line at their
+    // start is found too.
     let rest = Buffer.of(LF);
     let seal: Fields | undefined;
     let accessSeal: Fields | undefined;
     for await (const chunk of this.chunks()) {
       rest = Buffer.concat([rest, chunk]);
       for (;;) {
+        // The bounds of the next complete checksum line.
         const from = rest.indexOf(SEAL) + 1;
         const to = from === 0 ? -1 : rest.indexOf(LF, from);
         if (to === -1) break;
         const piece = rest.subarray(1, from);
         const headerBytes = seal === undefined ? piece.indexOf(LF) + 1 : 0;
-        // A checksum line is covered only by the next one.
+        // The extra fields of a checksum line are verified only by the next checksum, so take the
+        // access record from the previous line.
         if (seal?.['access'] !== undefined) accessSeal ??= seal;
         seal = fieldsOf(rest.toString('utf8', from, to));
         if (seal['sha256'] !== hash.update(piece).copy().digest('hex'))
@@ -113,7 +131,7 @@ export class BackupFile {
   }
 }
 
-/** No fields if the text is not a JSON object. */
+/** Returns an empty object if the text is not a JSON object. */
 function fieldsOf(text: string): Fields {
   const parsed = parseJson(text);
   return parsed.ok ? (Object(parsed.value) as Fields) : {};
@@ -139,6 +157,10 @@ function headerOf(name: string, firstLine: string): Header {
   throw damaged(name, 'does not begin as a backup does (an export is read by kvctl import)');
 }
 
+/**
+ * Parses the roles and revocations in a checksum line. `cas` lists hashes of certificate authority
+ * keys.
+ */
 function savedAccessOf(name: string, { access, cas }: Fields): SavedAccess {
   const record = decodeAccessIfValid(Buffer.from(JSON.stringify(access)));
   const isList = Array.isArray(cas) && cas.every((hash) => typeof hash === 'string');
@@ -146,6 +168,7 @@ function savedAccessOf(name: string, { access, cas }: Fields): SavedAccess {
   throw damaged(name, 'has invalid roles or revocations');
 }
 
+/** Returns undefined if the fields are not those of a valid key line. */
 function lineOf({ key, value, version, expiresAt, deleted }: Fields): Line | undefined {
   const isAscii = typeof key === 'string' && !NOT_ASCII.test(key);
   const name = isAscii ? key : latin1Of(jsonToBytes(key) ?? new Uint8Array(0));

@@ -1,3 +1,8 @@
+// The core of `kvctl backup`: takes a snapshot of the cluster and saves it to a folder or a pipe.
+// In a folder, the new file either extends the current chain (a full backup and its increments) or
+// starts a new one. It is written under a `.part` name and renamed once verified, so an interrupted
+// backup can resume.
+
 import type { Snapshot } from '../../../src/client/snapshots/snapshot.js';
 import { KvError } from '../../../src/core/errors.js';
 import { refusal } from '../../output/failure.js';
@@ -16,7 +21,10 @@ import type { Append, Folder } from './folder.js';
 import { markedLatest, markLatest } from './gaps.js';
 import { headerOf, writeSnapshot, type Counts, type Writing } from './write-snapshot.js';
 
-/** Snapshots that one backup may lose. A rolling restart costs one for every second node. */
+/**
+ * The number of snapshots that one backup may lose before it fails. A rolling restart loses one for
+ * every second node.
+ */
 const MAX_LOST = 20;
 const PART_NAME = /^\d{8}T\d{6}Z-(?:full|changes)\.jsonl\.gz\.\d+\.part$/;
 
@@ -25,12 +33,15 @@ export interface BackupJob extends Pick<
   'origin' | 'onKeys' | 'fetchAccess' | 'pieceCharacters'
 > {
   readonly folder: Folder;
-  /** The most files of a chain. */
+  /** The maximum number of files in a chain. With 1, every backup is a full backup. */
   readonly fullEvery: number;
+  /** Takes a snapshot, which the nodes keep until it is released. */
   readonly hold: () => Promise<Snapshot>;
+  /** Prints a message for the user. */
   readonly note: (line: string) => void;
 }
 
+/** The part of a job that does not depend on the destination. */
 export type Source = Omit<BackupJob, 'folder' | 'fullEvery'>;
 
 export interface Saved extends Counts {
@@ -38,7 +49,10 @@ export interface Saved extends Counts {
   readonly header: Header;
 }
 
-/** Adds one file to the folder. A damaged chain must not stop backups, so a new one begins. */
+/**
+ * Adds one file to the folder. A damaged chain must not stop backups, so it is replaced by a full
+ * backup.
+ */
 export async function backUp(job: BackupJob): Promise<Saved> {
   await checkOrigin(job.folder, job.origin);
   try {
@@ -50,7 +64,10 @@ export async function backUp(job: BackupJob): Promise<Saved> {
   }
 }
 
-/** A pipe cannot take data back. After a lost snapshot, a line declares all before it void. */
+/**
+ * Writes a full backup to a pipe. Written data cannot be retracted, so after a lost snapshot an
+ * `ABANDONED_LINE` tells readers to ignore everything before it.
+ */
 export function backUpToPipe(source: Source, append: Append): Promise<Counts> {
   let hasSent = false;
   return withSnapshots(source, async (snapshot) => {
@@ -66,6 +83,7 @@ export function backUpToPipe(source: Source, append: Append): Promise<Counts> {
 async function addFile(job: BackupJob): Promise<Saved> {
   const { folder, origin, fullEvery } = job;
   const newest = (await backupNames(folder)).at(-1);
+  // A marker file names the last backup that was made, even if that backup has since been lost.
   const marked = (await markedLatest(folder)) ?? '';
   const previous = marked > (newest ?? '') ? marked : newest;
   if (previous !== newest) job.note(`warning: the last backup, ${marked}, is missing`);
@@ -79,7 +97,10 @@ async function addFile(job: BackupJob): Promise<Saved> {
   });
 }
 
-/** Runs `use` on a snapshot, and again on a new one if that is lost or `use` returns undefined. */
+/**
+ * Runs `use` on a snapshot. Repeats it on a new snapshot if the nodes lose the snapshot (`STALE`)
+ * or `use` returns undefined.
+ */
 async function withSnapshots<T extends Counts>(
   job: Source,
   use: (snapshot: Snapshot) => Promise<T | undefined>,
@@ -91,7 +112,8 @@ async function withSnapshots<T extends Counts>(
     try {
       const result = await use(snapshot);
       if (result === undefined) continue;
-      // A backup of one prefix must not hide that those of the whole cluster fail.
+      // Only a whole-cluster backup is reported to the nodes as a backup. Otherwise a backup of one
+      // prefix could hide that whole-cluster backups are failing.
       isBackedUp = job.origin.prefix === '';
       lacksRoles = result.access === undefined;
       return result;
@@ -111,8 +133,9 @@ async function withSnapshots<T extends Counts>(
 }
 
 /**
- * Whether a backup of this moment gets a name that sorts after `newest`. Names have whole seconds.
- * Throws for an earlier moment, because restores would not find the newest backup.
+ * Returns whether a backup taken at `momentMs` gets a file name that sorts after `newest`. File
+ * names have a resolution of one second. Throws for an earlier time, because restores would not
+ * find the newest backup.
  */
 function sortsAfter(newest: string, momentMs: number): boolean {
   if (momentMs >= secondOf(newest)) return momentMs >= secondOf(newest) + 1_000;
@@ -123,6 +146,7 @@ function sortsAfter(newest: string, momentMs: number): boolean {
   );
 }
 
+/** Writes a `.part` file, verifies it, and then gives it its final name. */
 async function save(folder: Folder, writing: Writing): Promise<Saved> {
   const header = headerOf(writing);
   const name = fileNameOf(header);
@@ -135,7 +159,10 @@ async function save(folder: Folder, writing: Writing): Promise<Saved> {
   return { name, header, ...counts };
 }
 
-/** Returns the largest usable file that interrupted backups have left, and removes the others. */
+/**
+ * Returns the largest usable file that interrupted backups have left behind, and removes the
+ * others.
+ */
 async function keepBestPart(folder: Folder, origin: Origin): Promise<BackupFile | undefined> {
   const names = (await folder.names()).filter((name) => PART_NAME.test(name));
   const parts = await Promise.all(

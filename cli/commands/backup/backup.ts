@@ -1,3 +1,7 @@
+// `kvctl backup` saves a consistent snapshot of the cluster to a folder or to standard output. This
+// file handles options, throttling and output; backup-run.ts does the work. A chain is a full
+// backup plus the incremental backups that build on it.
+
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { Option, type Command } from 'commander';
@@ -35,7 +39,9 @@ interface BackupOptions {
   readonly fullEvery?: number;
   readonly keep?: number;
   readonly fast?: true;
+  /** How long to keep retrying, in milliseconds. */
   readonly giveUp: number;
+  /** The maximum age of the latest backup, in milliseconds. */
   readonly checkLatest?: number;
 }
 
@@ -107,7 +113,7 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
       const pace = new BackupPace(ids.length, run.connection, ended.signal);
       const followLoad = async () =>
         withMembers(settings, await describeCluster(settings), ids, (_, node) => pace.follow(node));
-      // If the nodes cannot be asked, the backup rests.
+      // If the nodes' load cannot be queried, the backup stays throttled.
       if (!options.fast) followLoad().catch(() => {});
       const source = sourceOf(run, options, settings, progress, pace);
       if (path === '-') return await toPipe(source);
@@ -125,6 +131,7 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
   });
 }
 
+/** Builds the callbacks through which the backup reads the cluster and reports progress. */
 function sourceOf(
   { kv, connection, signal, time }: LongRun,
   options: BackupOptions,
@@ -138,6 +145,7 @@ function sourceOf(
     origin: { cluster, identity, prefix },
     note: (line) => progress.note(line),
     async fetchAccess() {
+      // Roles and revocations are saved only with TLS, and only in a whole-cluster backup.
       if (settings.identity === undefined || prefix !== '') return undefined;
       const access = await retry({ time, giveUpMs: options.giveUp }, () =>
         fetchAccess(kv, (line) => progress.note(line)),
@@ -156,6 +164,7 @@ function sourceOf(
         onTrouble: ({ message }) => progress.note(`${message}; trying again`),
       });
       const { holders, momentMs } = snapshot;
+      // Formats the nodes as "a, b and c".
       const who = holders.join(', ').replace(/, (?=[^,]*$)/, ' and ');
       progress.note(
         `${who} ${holders.length === 1 ? 'holds' : 'hold'} a snapshot taken at ${isoTime(momentMs)}`,
@@ -171,7 +180,7 @@ function sourceOf(
 }
 
 async function toPipe(source: Source): Promise<void> {
-  // Other commands take a closed pipe for a success. A backup would be cut off.
+  // Other commands treat a closed pipe as success. Here it means that the backup is truncated.
   process.stdout.prependListener('error', ({ message }: Error) => {
     note(`error: the backup is not complete: ${message}`);
     process.exit(EXIT.error);

@@ -1,27 +1,37 @@
+// Finds, reads and prunes the backup chains in a folder, for `kvctl backup` and `kvctl restore`.
+// The header of each incremental backup names the file that it builds on, in its `after` field.
+
 import { CommandFailure, refusal } from '../../output/failure.js';
 import { BackupFile } from './backup-file.js';
 import { damaged, fileNameOf, isDamage, StateHash, type Header, type Line } from './file-format.js';
 import type { Folder } from './folder.js';
 import { overlay, type Sorted } from './key-merge.js';
 
-/** A full backup, and the increments that follow it. */
+/** A full backup and the incremental backups that build on it, oldest first. */
 export type Chain = readonly BackupFile[];
 
-/** The cluster and the prefix that a backup holds. All files of a folder have the same. */
+/**
+ * The cluster and key prefix that a backup was taken from. All files in a folder have the same
+ * origin.
+ */
 export type Origin = Pick<Header, 'cluster' | 'identity' | 'prefix'>;
 
 const FILE_NAME = /^(\d{4})(\d\d)(\d\dT\d\d)(\d\d)(\d\dZ)-(?:full|changes)\.jsonl\.gz$/;
 
-/** The names of the complete files, oldest first. */
+/** Returns the names of the complete backup files, oldest first. */
 export async function backupNames(folder: Folder): Promise<string[]> {
   return (await folder.names()).filter((name) => FILE_NAME.test(name)).sort();
 }
 
-/** The time in a file's name, which is its moment rounded down to a second. */
+/**
+ * Returns the time in a file name, in epoch milliseconds. It is the snapshot time rounded down to a
+ * second.
+ */
 export function secondOf(name: string): number {
   return Date.parse(name.replace(FILE_NAME, '$1-$2-$3:$4:$5'));
 }
 
+/** Opens a file, and checks that its name matches its header. */
 export async function openFile(folder: Folder, name: string): Promise<BackupFile> {
   const file = await BackupFile.open(name, () => folder.read(name));
   const own = fileNameOf(file.header);
@@ -29,7 +39,7 @@ export async function openFile(folder: Folder, name: string): Promise<BackupFile
   return file;
 }
 
-/** The chain that ends with this file. Only first lines are read. */
+/** Opens the chain that ends with the file `last`. Only the headers are read. */
 export async function openChain(folder: Folder, last: string): Promise<Chain> {
   const names = await backupNames(folder);
   const chain: BackupFile[] = [];
@@ -44,12 +54,16 @@ export async function openChain(folder: Folder, last: string): Promise<Chain> {
   }
 }
 
-/** The keys of the last snapshot of a chain. Throws at the end unless they match its hash. */
+/**
+ * Yields the keys of a chain's last snapshot, in key order. Throws at the end unless they match the
+ * count and hash in the last file's summary.
+ */
 export async function* readChain(chain: Chain): AsyncGenerator<Line[]> {
   const last = chain.at(-1);
   if (last === undefined) return;
   const state = new StateHash();
-  // Increments are merged first, so the keys of the full backup pass one merge only.
+  // The increments are merged first, so that the keys of the full backup pass through only one
+  // merge.
   const merged = chain
     .map((file): Sorted<Line> => file.lines())
     .reduceRight((newer, older) => overlay(older, newer));
@@ -74,14 +88,17 @@ export function isSameOrigin(a: Origin, b: Origin): boolean {
   );
 }
 
-/** For `catch`, where a damaged file can be skipped. Other errors are thrown on. */
+/**
+ * A `catch` handler that skips a damaged file. It ignores any `CommandFailure`, and rethrows other
+ * errors.
+ */
 export function unlessDamaged(error: unknown): undefined {
   if (!(error instanceof CommandFailure)) throw error;
 }
 
 /**
- * Refuses a folder with backups of another origin. Otherwise a restore could take the wrong one,
- * and backups of a new, empty cluster could push out those that should fill it.
+ * Throws if the folder has backups of another origin. Otherwise a restore could pick the wrong
+ * backup, and backups of a new, empty cluster could displace those that are needed to restore it.
  */
 export async function checkOrigin(folder: Folder, origin: Origin): Promise<void> {
   for (const name of await backupNames(folder)) {
@@ -98,18 +115,23 @@ function describe({ cluster, identity, prefix }: Origin): string {
   return `${keys} of cluster ${cluster} (${identity.slice(0, 8)})`;
 }
 
-/** The first file of the oldest chain to keep. Undefined if there is no older one to remove. */
+/**
+ * Returns the first file of the oldest of the last `keep` intact chains, or undefined if there is
+ * nothing older to remove.
+ */
 async function firstToKeep(
   folder: Folder,
   keep: number,
   note?: (line: string) => void,
 ): Promise<string | undefined> {
   const names = await backupNames(folder);
+  // The index at which each chain starts, except for the oldest.
   const starts = names.flatMap((name, at) => (at > 0 && name.includes('-full.') ? at : []));
   for (let left = keep; starts.length >= left;) {
     const own = names.splice(starts.pop() as number);
     try {
       const lines = readChain(await openChain(folder, own.at(-1) as string));
+      // Reading the chain to its end verifies it.
       while ((await lines.next()).done !== true);
       if (--left === 0) return own[0];
     } catch (error) {
@@ -121,8 +143,8 @@ async function firstToKeep(
 }
 
 /**
- * Removes what is older than the last `keep` intact chains, newest file first: a crash leaves
- * shorter chains.
+ * Removes the files that are older than the last `keep` intact chains, and returns their names. The
+ * newest file is removed first, so that a crash leaves shorter chains rather than broken ones.
  */
 export async function removeOldChains(
   folder: Folder,

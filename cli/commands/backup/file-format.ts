@@ -1,3 +1,7 @@
+// Defines the backup file format, and writes it. A file consists of JSON lines: a header, then one
+// line per key in key order. The lines are grouped into pieces of about 64 KiB, each followed by a
+// checksum line. README.md in this folder specifies the format.
+
 import { createHash } from 'node:crypto';
 import { accessToJson, type AccessRecord } from '../../../src/core/access/access-record.js';
 import { CommandFailure, refusal } from '../../output/failure.js';
@@ -7,51 +11,71 @@ import { keyOf, type Keyed } from './key-merge.js';
 export const FORMAT = 1;
 const PIECE_CHARACTERS = 64 * 1024;
 
-/** In a pipe: everything before this line is void, and the backup begins again. */
+/**
+ * In a backup written to a pipe, this line means that the backup restarts and everything before it
+ * must be ignored.
+ */
 export const ABANDONED = '{"abandoned":true}\n';
 
-/** The first line of a file. README.md describes the fields. */
+/** The first line of a file. */
 export interface Header {
+  /** The format version. */
   readonly backup: number;
   readonly kind: 'full' | 'changes';
   readonly cluster: string;
+  /** The cluster's random id, or '' if its members had not yet agreed on one. */
   readonly identity: string;
   readonly prefix: BytesJson;
+  /** The snapshot time, in ISO 8601 format. */
   readonly at: string;
+  /** The name of the file that this incremental backup builds on. */
   readonly after?: string;
+  /** The name of the preceding backup, if it differs from `after`. */
   readonly previous?: string;
 }
 
-/** The roles and revocations in a file. */
+/** The roles and certificate revocations in a file. */
 export interface SavedAccess extends AccessRecord {
-  /** Hashes of the keys of the CAs that the revocations were made for. 0.6.0 did not save them. */
+  /**
+   * Hashes of the keys of the certificate authorities (CAs) that the revocations apply to. Release
+   * 0.6.0 did not save them.
+   */
   readonly cas?: readonly string[] | undefined;
 }
 
 /** The last line of a file. */
 export interface Summary {
+  /** The number of key lines in this file. */
   readonly lines: number;
+  /** The number of keys in the whole snapshot. */
   readonly keys: number;
+  /** The {@link StateHash} of the whole snapshot. */
   readonly state: string;
 }
 
-/** One key of a file. Without a value, it was deleted. */
+/**
+ * The line of one key, whose `name` is the key as latin1 text. A line without a value records a
+ * deletion.
+ */
 export interface Line extends Keyed {
   readonly value: BytesJson | undefined;
   readonly version: string;
   readonly expiresAt: string | undefined;
 }
 
-/** Bytes beyond ASCII, in a key as latin1 or as text. */
+/** Matches a non-ASCII character, whether the key was decoded as latin1 or as UTF-8. */
 export const NOT_ASCII = /[\u0080-\uffff]/;
 
-/** A line as `kvctl export` writes it. */
+/** Formats a line as `kvctl export` does. */
 export function lineText({ name, value, version, expiresAt }: Line): string {
   const key = NOT_ASCII.test(name) ? bytesToJson(keyOf(name)) : name;
   return `${JSON.stringify(value === undefined ? { key, deleted: true } : { key, value, version, expiresAt })}\n`;
 }
 
-/** Names sort by time, so a folder needs no catalogue. */
+/**
+ * Returns a name such as `20261218T150405Z-full.jsonl.gz`. Names sort by time, so a folder needs no
+ * catalog.
+ */
 export function fileNameOf({ at, kind }: Header): string {
   return `${at.replaceAll(/[-:]|\.\d+/g, '')}-${kind}.jsonl.gz`;
 }
@@ -65,7 +89,10 @@ export function isDamage(error: unknown): error is CommandFailure {
   return error instanceof CommandFailure && error.code === 'BACKUP_DAMAGED';
 }
 
-/** Counts and hashes the keys of a snapshot with their versions. */
+/**
+ * Counts and hashes the keys of a snapshot with their versions. A reader recomputes the hash to
+ * check that a full backup and its increments add up to the snapshot.
+ */
 export class StateHash {
   keys = 0;
   readonly #hash = createHash('sha256');
@@ -83,7 +110,10 @@ export class StateHash {
   }
 }
 
-/** Writes a file in pieces. Each ends with the hash of all before, so that it can be trusted alone. */
+/**
+ * Writes a file in pieces. Each piece ends with the hash of all preceding bytes, so the start of a
+ * truncated file can be trusted.
+ */
 export class FileWriter {
   lines = 0;
   readonly #hash = createHash('sha256');
@@ -97,7 +127,7 @@ export class FileWriter {
     this.#piece = `${JSON.stringify(header)}\n`;
   }
 
-  /** Writes the pieces that these lines complete, all at once. */
+  /** Buffers the lines, and writes all pieces that they complete in a single write. */
   async add(lines: readonly Line[]): Promise<void> {
     this.lines += lines.length;
     const sealed: Buffer[] = [];
@@ -108,7 +138,7 @@ export class FileWriter {
     if (sealed.length > 0) await this.write(Buffer.concat(sealed));
   }
 
-  /** Writes the access record into a checksum line, where earlier releases ignore it. */
+  /** Writes the roles and revocations into a checksum line, where earlier releases ignore them. */
   async addAccess(access: SavedAccess): Promise<void> {
     await this.write(Buffer.concat(this.#seal({ access: accessToJson(access), cas: access.cas })));
   }
@@ -118,6 +148,7 @@ export class FileWriter {
     await this.write(Buffer.concat(this.#seal({ end: true, ...summary })));
   }
 
+  /** Ends the current piece. Returns it with its checksum line, which also carries `fields`. */
   #seal(fields: object): [piece: Buffer, seal: Buffer] {
     const piece = Buffer.from(this.#piece);
     this.#piece = '';

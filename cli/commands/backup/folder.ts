@@ -8,27 +8,41 @@ import { syncFolder } from '../../../src/io/sync-folder.js';
 import { PRIVATE } from '../../output/output-file.js';
 import { damaged } from './file-format.js';
 
-/** Where backups lie. The simulation has one in memory. */
+/**
+ * The directory in which `kvctl backup` stores its files and `kvctl restore` finds them. `read` and
+ * `write` work with uncompressed data. The simulation tests have an in-memory implementation.
+ */
 export interface Folder {
   names(): Promise<string[]>;
+  /** Returns the stored size of a file, in bytes. */
   bytesOf(name: string): Promise<number>;
   read(name: string): AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
-  /** Creates a file, lets `fill` append to it, and syncs it. If that fails, the file stays. */
+  /**
+   * Creates a file, lets `fill` append to it, and syncs it. If that fails, the partial file
+   * remains.
+   */
   write<T>(name: string, fill: (append: Append) => Promise<T>): Promise<T>;
-  /** Renaming and removing are on disk when they resolve. */
+  /** Renames and removals are durable when they resolve. */
   rename(from: string, to: string): Promise<void>;
   remove(name: string): Promise<void>;
 }
 
 export type Append = (piece: Uint8Array) => Promise<unknown> | undefined;
 
-/** Each chunk is a trip to a thread of zlib, which then waits for the event loop. */
+/**
+ * Chunks are large because each one costs a round trip to a zlib thread, which then waits for the
+ * event loop.
+ */
 const CHUNK_BYTES = 256 * 1024;
-/** All increments of a chain are read at once, and each holds several chunks in memory. */
+/**
+ * Incremental backups use smaller chunks, because a restore reads many at once and each holds
+ * several chunks in memory.
+ */
 const INCREMENT_CHUNK_BYTES = 64 * 1024;
-/** Even at this level, compressing is the largest cost of a full backup. */
+/** Even at the fastest level, compression is the largest cost of a full backup. */
 const GZIP = { level: 1, chunkSize: CHUNK_BYTES };
 
+/** Returns a folder that stores gzip-compressed files under `path`. */
 export function diskFolder(path: string): Folder {
   const sync = (): Promise<void> => syncFolder(path);
   return {
@@ -39,11 +53,14 @@ export function diskFolder(path: string): Folder {
       const handle = await open(join(path, name), 'wx', PRIVATE);
       let writing = Promise.resolve();
       try {
-        // One piece is written while the next is made. So a failure shows one piece later.
+        // One piece is written while the next is being produced, so a failure surfaces one piece
+        // later.
         const result = await fill(async (piece) => {
           await writing;
-          // Each piece is a gzip member of its own, so nothing waits in a compressor at a crash.
+          // Each piece is a separate gzip member, so a crash loses no data that is buffered in a
+          // compressor.
           writing = promisify(gzip)(piece, GZIP).then((bytes) => handle.appendFile(bytes));
+          // Prevents an unhandled rejection. The next `await writing` throws the error.
           writing.catch(() => {});
         });
         await writing;
@@ -59,13 +76,14 @@ export function diskFolder(path: string): Folder {
   };
 }
 
+/** Decompresses `source`, and reports invalid gzip data as damage to the backup file `name`. */
 export async function* unzipped(
   name: string,
   source: Readable | AsyncIterable<Uint8Array>,
 ): AsyncGenerator<Uint8Array> {
   const chunkSize = name.includes('-changes.') ? INCREMENT_CHUNK_BYTES : CHUNK_BYTES;
   try {
-    // Errors of both streams come out of the last one.
+    // The pipeline's last stream throws the errors of both streams.
     yield* pipeline(source, createGunzip({ chunkSize }), () => {});
   } catch (error) {
     const { code, message } = error as NodeJS.ErrnoException;

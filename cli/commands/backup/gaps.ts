@@ -2,17 +2,24 @@ import { backupNames, openFile, secondOf, unlessDamaged } from './chain.js';
 import { damaged } from './file-format.js';
 import type { Folder } from './folder.js';
 
-// Nothing builds on the last file of a chain. If it were lost, a restore would silently take an
-// older snapshot. So each backup names the one before it, and an empty file names the newest.
-// A folder without that marker is still whole.
+// Detects backup files that are missing from a folder.
+//
+// No file builds on the last file of a chain (a full backup and its increments). If that file were
+// lost, a restore would silently use an older snapshot. Each backup therefore names its predecessor
+// in its header, and an empty marker file names the newest backup. A folder without a marker is
+// still valid.
 
 const MARKER = /^latest-(\d{8}T\d{6}Z-(?:full|changes))$/;
 
-/** The name of the last backup that was made. A copy of the folder may keep older markers too. */
+/**
+ * Returns the backup name in the newest marker. A copy of the folder may also contain older
+ * markers.
+ */
 export async function markedLatest(folder: Folder): Promise<string | undefined> {
   return (await markersOf(folder)).at(-1)?.replace(MARKER, '$1.jsonl.gz');
 }
 
+/** Writes the marker for the backup `name`, and removes all other markers. */
 export async function markLatest(folder: Folder, name: string): Promise<void> {
   const marker = `latest-${name.replace('.jsonl.gz', '')}`;
   const markers = await markersOf(folder);
@@ -20,7 +27,10 @@ export async function markLatest(folder: Folder, name: string): Promise<void> {
   for (const other of markers) if (other !== marker) await folder.remove(other);
 }
 
-/** Throws if a backup that was made after this one, and up to `atMs`, is known to be missing. */
+/**
+ * Throws if a backup that was made after the backup `name`, and no later than `atMs`, is known to
+ * be missing.
+ */
 export async function checkNoneLostAfter(
   folder: Folder,
   name: string,
@@ -33,6 +43,7 @@ export async function checkNoneLostAfter(
   }
 }
 
+/** Returns the name of the preceding backup, according to the header of the backup `name`. */
 async function nameBefore(folder: Folder, name: string): Promise<string | undefined> {
   const { header } = (await openFile(folder, name).catch(unlessDamaged)) ?? {};
   return typeof header?.previous === 'string' ? header.previous : header?.after;

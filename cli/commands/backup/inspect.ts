@@ -1,3 +1,7 @@
+// Selects, lists and verifies backups without a cluster, for `kvctl restore` (including `--list`
+// and `--check`) and `kvctl backup --check-latest`. A chain is a full backup plus its incremental
+// backups. An orphan is an incremental backup whose base has been deleted because of its age.
+
 import { refusal } from '../../output/failure.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../../output/format.js';
 import { isoTime } from '../../output/entry-view.js';
@@ -23,7 +27,7 @@ import {
 import type { Folder } from './folder.js';
 import { checkNoneLostAfter } from './gaps.js';
 
-/** The chain of the last snapshot up to this time. */
+/** Opens the chain of the latest snapshot that was taken at or before `atMs`. */
 export async function chainAt(folder: Folder, atMs = Infinity): Promise<Chain> {
   for (const name of (await backupNames(folder)).reverse()) {
     if (secondOf(name) > atMs) continue;
@@ -37,7 +41,7 @@ export async function chainAt(folder: Folder, atMs = Infinity): Promise<Chain> {
   throw refusal('NO_BACKUP', `the folder has no complete backup${until}`);
 }
 
-/** Reads a chain as a restore does, and returns the number of its keys. */
+/** Verifies a chain by reading it as a restore does, and returns its number of keys. */
 export async function checkChain(chain: Chain): Promise<number> {
   using progress = new Progress({ verb: 'checked', items: 'keys' });
   let keys = 0;
@@ -45,7 +49,10 @@ export async function checkChain(chain: Chain): Promise<number> {
   return keys;
 }
 
-/** Checks these chains and orphans. The last chain is the one that a restore would use. */
+/**
+ * Verifies the chains and orphans, and prints a summary. The last chain is the one that a restore
+ * would use.
+ */
 export async function printCheck(
   format: OutputFormat,
   chains: readonly Chain[],
@@ -70,7 +77,7 @@ function namesOf(files: readonly BackupFile[]): string[] {
   return files.map(({ name }) => name);
 }
 
-/** Chains that together have every file but the orphans, oldest first. */
+/** Opens the orphans, and a set of chains that together contain all other files, oldest first. */
 export async function allChains(
   folder: Folder,
 ): Promise<{ chains: Chain[]; orphans: BackupFile[] }> {
@@ -84,8 +91,9 @@ export async function allChains(
 }
 
 /**
- * Returns the increments that depend on a missing file that is older than all others. That is no
- * damage: a bucket's lifecycle rule removes the oldest files first, so a chain loses its base.
+ * Returns the increments that depend on a missing file that is older than all others. This does not
+ * count as damage: a storage bucket's lifecycle rule removes the oldest files first, so a chain
+ * loses its base.
  */
 async function findOrphans(folder: Folder): Promise<BackupFile[]> {
   const names = await backupNames(folder);
@@ -99,6 +107,7 @@ async function findOrphans(folder: Folder): Promise<BackupFile[]> {
   return [...orphans.values()];
 }
 
+/** Throws unless the newest backup is intact and was taken within `withinMs` of now. */
 export async function checkLatest(
   format: OutputFormat,
   folder: Folder,
@@ -118,6 +127,7 @@ export async function checkLatest(
 interface Listed {
   readonly file: string;
   readonly bytes: number;
+  /** The snapshot time. It is absent if the file is unreadable, as is `keys`. */
   readonly at?: string;
   readonly kind: string;
   readonly keys?: number;
@@ -131,7 +141,7 @@ const COLUMNS: readonly Column<Listed>[] = [
   { title: 'FILE', cell: ({ file }) => file },
 ];
 
-/** Lists damaged files too, and then throws for the first one. */
+/** Prints a row for each backup file, including damaged ones, and then throws the first error. */
 export async function printList(format: OutputFormat, folder: Folder): Promise<void> {
   const names = await backupNames(folder);
   const progress = new Progress({ verb: 'read', items: 'files', total: names.length });

@@ -1,14 +1,22 @@
+// A streaming merge join of two sequences that are sorted by key. Backups and restores use it to
+// compare backup files with each other and with the cluster, in bounded memory.
+
 import { bytesToDisplay } from '../../output/byte-text.js';
 
-/** `name` is the key as latin1 text, because such texts sort as their bytes do. */
+/**
+ * An item with a key. `name` is the key as latin1 text, because such strings sort in the same order
+ * as their bytes.
+ */
 export interface Keyed {
   readonly name: string;
 }
 
-/** Items in ascending order of keys, many at a time. */
+/** Batches of items, in ascending key order. */
 export type Sorted<T> = AsyncIterable<readonly T[]> | Iterable<readonly T[]>;
 
-/** What two lists have under one key. */
+/**
+ * The items that two sequences have for one key. A side is undefined if its sequence lacks the key.
+ */
 export interface Pair<A, B> extends Keyed {
   readonly left: A | undefined;
   readonly right: B | undefined;
@@ -18,12 +26,14 @@ export function keyOf(name: string): Uint8Array {
   return Buffer.from(name, 'latin1');
 }
 
-/** A key for a message, in quotes. */
+/** Formats a key for a message, in quotes. */
 export function shown(name: string): string {
   return `"${bytesToDisplay(keyOf(name))}"`;
 }
 
-/** Pairs the items of two lists by key. Holds one batch of each, and reads both to their ends. */
+/**
+ * Pairs the items of two sequences by key. Buffers one batch of each, and reads both to their ends.
+ */
 export async function* mergeKeys<A extends Keyed, B extends Keyed>(
   lefts: Sorted<A>,
   rights: Sorted<B>,
@@ -49,7 +59,7 @@ export async function* mergeKeys<A extends Keyed, B extends Keyed>(
   }
 }
 
-/** One list of both, in which `newer` decides each key that it has. */
+/** Merges two sequences into one. If both have a key, the item from `newer` wins. */
 export async function* overlay<T extends Keyed>(
   older: Sorted<T>,
   newer: Sorted<T>,
@@ -58,6 +68,7 @@ export async function* overlay<T extends Keyed>(
     yield pairs.map(({ left, right }) => (right ?? left) as T);
 }
 
+/** A cursor over the items of a sorted sequence. */
 class Reader<T extends Keyed> {
   isOver = false;
   readonly #batches: AsyncIterator<readonly T[]> | Iterator<readonly T[]>;
@@ -73,11 +84,12 @@ class Reader<T extends Keyed> {
     return this.#batch[this.#at];
   }
 
-  /** The batch is used up, and more may follow. */
+  /** Whether the current batch is used up and more may follow. */
   get isDry(): boolean {
     return !this.isOver && this.#at === this.#batch.length;
   }
 
+  /** Consumes and returns the next item if it has this key. */
   take(name: string): T | undefined {
     return this.head?.name === name ? this.#batch[this.#at++] : undefined;
   }

@@ -1,3 +1,6 @@
+// The setup that `kvctl backup` and `kvctl restore` share: a connection to the cluster, handling of
+// Ctrl-C, and the `--give-up` option.
+
 import type { Connection } from '../../../src/client/connection.js';
 import type { Kv } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
@@ -8,9 +11,11 @@ import { durationOption, type Settings } from '../../options/settings.js';
 export interface LongRun {
   readonly kv: Kv<Uint8Array>;
   readonly connection: Connection;
-  /** Fires at the first SIGINT or SIGTERM. A second one ends the process. */
+  /** Aborts at the first SIGINT or SIGTERM. A second signal terminates the process. */
   readonly signal: AbortSignal;
-  /** The clocks of the connection. A pause rejects when the signal fires. */
+  /**
+   * The connection's monotonic clock, wall clock and timer. `pause` rejects when `signal` aborts.
+   */
   readonly time: { nowMs(): number; wallMs(): number; pause(ms: number): Promise<void> };
 }
 
@@ -21,7 +26,7 @@ export const giveUpOption = () =>
     '2m',
   );
 
-/** Connects, and runs a backup or a restore. */
+/** Connects to the cluster, runs a backup or restore through `use`, and disconnects. */
 export async function withLongRun(
   settings: Settings,
   use: (run: LongRun) => Promise<void>,

@@ -1,8 +1,11 @@
+// Collects the keys in the cluster that conflict with a backup, and builds the error with which
+// `kvctl restore` refuses to proceed unless it is given `--replace` or `--missing`.
+
 import { CommandFailure, EXIT } from '../../output/failure.js';
 import { formatItems } from '../../output/format.js';
 import { shown } from './key-merge.js';
 
-/** How other keys came into the range of a restore. */
+/** The explanations for why the target key range contains conflicting keys. */
 const CAUSES = {
   otherPlace: 'The place that --to names is not empty.',
   otherCluster:
@@ -10,23 +13,24 @@ const CAUSES = {
   later: 'These keys were written after the backup.',
 };
 
-/** A count of keys, and the first of them as an example. */
+/** Counts keys, and remembers the first one as an example for messages. */
 export class SomeKeys {
   count = 0;
   #first = '';
 
+  /** `name` is the key as latin1 text. */
   add(name: string): void {
     if (this.count++ === 0) this.#first = name;
   }
 
-  /** For people: `1 key ("a")`, `2 keys (such as "a")`. */
+  /** Text such as `1 key ("a")` or `2 keys (such as "a")`. */
   get text(): string {
     const example = `${this.count > 1 ? 'such as ' : ''}${shown(this.#first)}`;
     return `${formatItems(this.count, 'key')} (${example})`;
   }
 }
 
-/** What the cluster has in the range of a restore, and the backup has not. */
+/** The keys in the target range of a restore whose current state is not in the backup. */
 export class OtherData {
   /** Keys that the backup has with another value or expiry. */
   readonly differing = new SomeKeys();
@@ -37,7 +41,10 @@ export class OtherData {
     return this.differing.count + this.extra.count;
   }
 
-  /** Says how the keys came there, and what each way to go on would lose. */
+  /**
+   * Builds an error that explains where the keys came from, and what each way of proceeding would
+   * lose.
+   */
   refusal(cause: keyof typeof CAUSES): CommandFailure {
     const { differing, extra } = this;
     const replaces = [

@@ -2,21 +2,30 @@ import type { Connection } from '../../../src/client/connection.js';
 import type { LoadStatus } from '../../../src/wire/messages/reports.js';
 
 const ASK_EVERY_MS = 1_000;
-/** A node is idle with fewer requests between two of its answers. Renewals of leases are fewer. */
+/**
+ * A node is idle if it served fewer requests than this between two polls. Lease renewals alone stay
+ * below it.
+ */
 const FEW_REQUESTS = 20;
-/** Timers cannot wait for less. A longer time of work was mostly spent waiting for a node. */
+/**
+ * The bounds of one pause. Timers cannot wait for less than `min`, and a work period longer than
+ * `max` was mostly spent waiting for a node.
+ */
 const REST_MS = { least: 4, most: 1_000 };
 
 export interface AskedNode {
   status(): Promise<{ readonly load?: Pick<LoadStatus, 'requests'> | undefined }>;
 }
 
-/** Makes a backup rest half of the time, unless every node says that it has few other requests. */
+/**
+ * Throttles `kvctl backup` so that it does not slow down applications. The backup pauses for half
+ * of the time, unless every node reports that it has few other requests.
+ */
 export class BackupPace {
   readonly #idle = new Set<AskedNode>();
   #workingSinceMs: number | undefined;
 
-  /** With a `nodeCount` of 0, the backup never rests. */
+  /** With a `nodeCount` of 0, the backup never pauses. */
   constructor(
     private readonly nodeCount: number,
     private readonly time: Pick<Connection, 'nowMs' | 'pause'>,
@@ -27,7 +36,10 @@ export class BackupPace {
     return this.#idle.size === this.nodeCount;
   }
 
-  /** Called after each piece of work. */
+  /**
+   * Is called after each batch. Pauses for as long as the backup has worked since the last pause,
+   * unless the cluster is idle.
+   */
   async rest(): Promise<void> {
     const nowMs = this.time.nowMs();
     const workedMs = nowMs - (this.#workingSinceMs ??= nowMs);
@@ -36,7 +48,7 @@ export class BackupPace {
     this.#workingSinceMs = this.time.nowMs();
   }
 
-  /** Asks one of the nodes until the signal fires. */
+  /** Polls one node's request count to track whether the node is idle, until the signal aborts. */
   async follow(node: AskedNode): Promise<void> {
     for (let before: number | undefined; !this.signal.aborted;) {
       const now = await requestsOf(node);
@@ -51,7 +63,10 @@ export class BackupPace {
   }
 }
 
-/** Undefined if the node is down, or of a release that does not count them. */
+/**
+ * Returns the node's total count of requests other than backups. Returns undefined if the node is
+ * down, or runs a release that does not count requests.
+ */
 async function requestsOf(node: AskedNode): Promise<number | undefined> {
   const status = await node.status().catch(() => undefined);
   return status?.load?.requests

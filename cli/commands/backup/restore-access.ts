@@ -1,3 +1,7 @@
+// The step of `kvctl restore` that restores custom roles and certificate revocations. The cluster
+// stores both in one replicated record, the access record. A restore only adds to that record: it
+// never changes a role or lifts a revocation.
+
 import { ACCESS_KEY, type AccessRecord } from '../../../src/core/access/access-record.js';
 import { BUILT_IN_ROLES } from '../../../src/core/access/grant.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -26,9 +30,14 @@ export interface AccessResult {
   readonly access: 'restored' | 'partial' | 'skipped' | 'not-in-backup' | 'not-permitted';
   readonly revocations: {
     readonly added: readonly string[];
-    /** Those that could lock out a member or this command. */
+    /**
+     * The names whose revocation was left out because it could lock out a member or this command.
+     */
     readonly skipped: readonly string[];
-    /** Those for certificates that this cluster does not accept anyway. */
+    /**
+     * The names whose revocation was left out because this cluster does not accept their
+     * certificates anyway.
+     */
     readonly foreign: readonly string[];
   };
 }
@@ -65,6 +74,10 @@ export async function restoreAccess(
   return { ...result, revocations: { ...result.revocations, foreign } };
 }
 
+/**
+ * Applies the saved roles and revocations, with retries. A lack of permission is only a warning, so
+ * that the keys are still restored.
+ */
 async function applyIfPermitted(
   job: RestoreJob,
   settings: Settings,
@@ -106,7 +119,8 @@ async function applyAccess(
 ): Promise<AccessResult> {
   const current = await kv.get(ACCESS_KEY);
   const { identity } = (chain.at(-1) as BackupFile).header;
-  // The original cluster has the newer record. A role that it lacks was deleted on purpose.
+  // The cluster that was backed up has the newer record. If it lacks a role, that role was deleted
+  // on purpose.
   if (current !== undefined && identity !== '' && identity === kv.cluster().identity) {
     note('this is the cluster that was backed up, so it keeps its current roles and revocations');
     return withoutRevocations('skipped');
@@ -123,6 +137,7 @@ async function applyAccess(
 
   const change = {
     edit(stored: Uint8Array | undefined): AccessRecord {
+      // Plan again, because the record may have changed since it was read above.
       plan = planAccess(storedAccess(stored), saved, issuedAtMs);
       return plan.record;
     },
@@ -138,6 +153,7 @@ async function applyAccess(
   return reportPlan(plan, saved, isDryRun);
 }
 
+/** Prints what the plan adds and leaves out, and returns it as a result. */
 function reportPlan(plan: AccessPlan, saved: SavedAccess, isDryRun: boolean): AccessResult {
   const { addedRoles, addedRevocations, conflictingRoles, skippedRevocations } = plan;
   const counts = formatAccessCounts(addedRoles.length, addedRevocations.length);

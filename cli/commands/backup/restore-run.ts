@@ -1,3 +1,8 @@
+// The core of `kvctl restore`. It merges the keys of a backup with those in the cluster, in key
+// order, and writes the differences. `checkRestore` makes a first, read-only pass, and
+// `restoreKeys` then writes. Throughout, `name` is a key as latin1 text, `left` is its entry in the
+// backup and `right` is its entry in the cluster.
+
 import { latin1Of } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
 import { isReserved } from '../../../src/core/reserved-keys.js';
@@ -13,26 +18,32 @@ import { OtherData, SomeKeys } from './other-data.js';
 import { pauseOrThrow } from './retry.js';
 import { selectedLines, targetOf, type Selection } from './selection.js';
 
-/** The most keys, and bytes, of the cluster that are compared at once. */
+/** The maximum number of keys and bytes from the cluster that are compared in one batch. */
 const BATCH_KEYS = 256;
 const BATCH_BYTES = 1024 * 1024;
-/** Batches of writes in flight. */
 const BATCHES_AT_ONCE = 6;
 
 export interface RestoreJob extends Selection {
   readonly kv: Kv<Uint8Array>;
-  /** What to do about keys of the range that the backup lacks, or has with another value. */
+  /**
+   * How to treat keys in the target range that the backup lacks, or has with another value: fail
+   * (the default), `--replace` or `--missing`.
+   */
   readonly others: 'refuse' | 'replace' | 'keep';
-  /** The clocks of the connection. */
+  /** The connection's monotonic clock, wall clock and timer. */
   readonly time: { nowMs(): number; wallMs(): number; pause(ms: number): Promise<void> };
+  /** How long to keep retrying a failing request. */
   readonly giveUpMs: number;
-  /** Called after each batch with the keys of the backup so far. It may throw, to stop. */
+  /**
+   * Is called after each batch with the number of backup keys processed so far. It may throw to
+   * stop the restore.
+   */
   readonly onKeys: (keys: number) => void;
 }
 
 type Result = 'written' | 'deleted' | 'unchanged' | 'kept' | 'expired';
 
-/** What a restore has done so far. It is exact also after a failure. */
+/** Counts what a restore has done so far. The counts are accurate even after a failure. */
 export class Tally {
   readonly counts = { written: 0, deleted: 0, unchanged: 0, kept: 0, expired: 0 };
   /** Keys that were kept, although the backup has another value for them. */
@@ -49,7 +60,10 @@ interface Stored extends Keyed {
 /** A key in the backup (left) and in the cluster (right). */
 type Compared = Pair<Stored, Stored>;
 
-/** Reads all files, and throws if the restore must not begin. Returns the number of its keys. */
+/**
+ * Reads all files without writing anything, and throws if the restore must not start. Returns the
+ * number of keys to restore.
+ */
 export async function checkRestore(job: RestoreJob): Promise<number> {
   const { limits, name: cluster, identity } = job.kv.cluster();
   const others = new OtherData();
@@ -68,6 +82,8 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
     }
     job.onKeys(keys);
   }
+  // Whether there is nothing to restore: all selected keys have expired, or one of those named by
+  // --key has.
   const isInVain = job.keys === undefined ? expired.count === keys : expired.count > 0;
   if (isInVain && job.others === 'replace') await refuseToDelete(job, expired);
   if (others.count === 0) return keys;
@@ -77,7 +93,10 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
   throw others.refusal(isSameCluster ? 'later' : 'otherCluster');
 }
 
-/** Throws if `--replace` would delete keys in place of those that it cannot bring back. */
+/**
+ * Throws if the cluster has any selected key, because `--replace` would delete it without restoring
+ * anything in its place.
+ */
 async function refuseToDelete(job: RestoreJob, expired: SomeKeys): Promise<void> {
   for await (const { length } of present(job)) {
     if (length === 0) continue;
@@ -90,7 +109,7 @@ async function refuseToDelete(job: RestoreJob, expired: SomeKeys): Promise<void>
   }
 }
 
-/** What {@link restore} would change now. */
+/** Yields the changes that {@link restoreKeys} would make now, for `--dry-run`. */
 export async function* changesOf(job: RestoreJob, tally: Tally): AsyncGenerator<KeyChange[]> {
   for await (const pairs of toWrite(job, tally)) {
     yield pairs.flatMap(({ name, left, right }) => {
@@ -100,7 +119,7 @@ export async function* changesOf(job: RestoreJob, tally: Tally): AsyncGenerator<
   }
 }
 
-/** Writes what differs, under new versions. {@link checkRestore} must have passed. */
+/** Writes the keys that differ, under new versions. {@link checkRestore} must have passed. */
 export async function restore(job: RestoreJob, tally: Tally): Promise<void> {
   const underWay: Promise<PromiseSettledResult<number>[]>[] = [];
   const finishOldest = async (): Promise<void> => {
@@ -125,7 +144,7 @@ export async function restore(job: RestoreJob, tally: Tally): Promise<void> {
   throw new CommandFailure(EXIT.conflict, 'OTHER_DATA', problem, advice);
 }
 
-/** The keys that need a put or a delete. The others are counted. */
+/** Yields the keys that need a put or a delete, and counts the others in `tally`. */
 async function* toWrite(job: RestoreJob, tally: Tally): AsyncGenerator<Compared[]> {
   let keys = 0;
   for await (const pairs of mergeKeys(backedUp(job), present(job))) {
@@ -147,11 +166,12 @@ function keep(tally: Tally, name: string, saved: Stored | undefined): void {
   if (saved !== undefined) tally.notRestored.add(name);
 }
 
-/** Undefined if the backup lacks the key, or if its value has expired since. */
+/** Returns undefined if the backup lacks the key, or if its value has expired since the backup. */
 function valueToPut({ time }: RestoreJob, saved: Stored | undefined): Uint8Array | undefined {
   return (saved?.expiresAtMs ?? Infinity) > time.wallMs() ? saved?.value : undefined;
 }
 
+/** Puts or deletes one key, and retries until that succeeds or `giveUpMs` has passed. */
 async function writeUntilDone(
   job: RestoreJob,
   { name, left, right }: Compared,
@@ -173,7 +193,8 @@ async function writeUntilDone(
         ? kv.delete(key)
         : kv.put(key, value, { expiresAtMs }));
       if (shadowedBy === undefined) return value === undefined ? 'deleted' : 'written';
-      // A delete from a clock that is a little ahead may have won. The next stamp is above it.
+      // The write lost to a newer version, such as a delete from a clock that is slightly ahead.
+      // The retry gets a higher version.
       throw new KvError('UNAVAILABLE', `newer writes keep hiding the key ${shown(name)}`, {
         outcome: 'unknown',
       });
@@ -185,7 +206,10 @@ async function writeUntilDone(
   }
 }
 
-/** A stamp may be a little ahead of the clock, and a put that expires before it is refused. */
+/**
+ * Returns whether a put was rejected because its value is about to expire. A version's timestamp
+ * may be slightly ahead of the clock, and a put that expires before that timestamp is rejected.
+ */
 function isJustExpired({ kv, time }: RestoreJob, error: unknown, expiresAtMs = Infinity): boolean {
   const isRefused = error instanceof KvError && error.code === 'INVALID_ARGUMENT';
   return isRefused && expiresAtMs <= time.wallMs() + 3 * kv.cluster().maxDriftMs;
@@ -201,7 +225,10 @@ async function* backedUp(selection: Selection): AsyncGenerator<Stored[]> {
   }
 }
 
-/** The selected keys that the cluster has. Each is read before the restore writes it. */
+/**
+ * Yields the selected keys that exist in the cluster. Each key is read before the restore writes
+ * it.
+ */
 async function* present(job: RestoreJob): AsyncGenerator<Stored[]> {
   if (job.keys === undefined) return yield* presentIn(job, keyOf(job.to), prefixEnd(keyOf(job.to)));
   for (const name of job.keys) {
@@ -210,6 +237,10 @@ async function* present(job: RestoreJob): AsyncGenerator<Stored[]> {
   }
 }
 
+/**
+ * Scans from `first` up to but excluding `lt`. After a retryable failure, it resumes behind the
+ * last key read.
+ */
 async function* presentIn(
   job: RestoreJob,
   first: Uint8Array,
@@ -244,6 +275,7 @@ function isEqual(a: Stored | undefined, b: Stored): boolean {
   );
 }
 
+/** Returns the reason why the cluster cannot store an entry, or undefined if it can. */
 function whyUnfit(
   { name, value }: Stored,
   { maxKeyBytes, maxValueBytes }: { maxKeyBytes: number; maxValueBytes: number },

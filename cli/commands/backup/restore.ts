@@ -1,3 +1,7 @@
+// `kvctl restore` writes a backup to a cluster, or inspects a backup without one. This file handles
+// options and output; restore-run.ts does the writing. A chain is a full backup plus the
+// incremental backups that build on it.
+
 import { stat } from 'node:fs/promises';
 import { InvalidArgumentError, Option, type Command } from 'commander';
 import { accessToJson } from '../../../src/core/access/access-record.js';
@@ -35,6 +39,7 @@ import { withSingleFile } from './single-file.js';
 import { latin1Of } from '../../../src/core/bytes.js';
 
 interface RestoreOptions {
+  /** In epoch milliseconds. */
   readonly at?: number;
   readonly prefix?: string;
   readonly key?: string[];
@@ -48,12 +53,16 @@ interface RestoreOptions {
   readonly print?: true;
   readonly printRoles?: true;
   readonly roles: boolean;
+  /** How long to keep retrying, in milliseconds. */
   readonly giveUp: number;
 }
 
 const MODES = ['replace', 'missing', 'list', 'check', 'print'];
 const TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(:\d\d(?:\.\d{1,3})?)?(?:Z|[+-]\d\d:\d\d)$/;
 
+/**
+ * Creates an option that conflicts with the other modes, and with the options in `alsoConflicts`.
+ */
 const mode = (name: string, description: string, ...without: string[]): Option =>
   new Option(`--${name}`, description).conflicts([
     ...MODES.filter((other) => other !== name),
@@ -124,7 +133,10 @@ Examples:
     .action(runRestore);
 }
 
-/** A time in whole seconds includes that second, since names of files show no more. */
+/**
+ * Parses `--at`, as an ISO 8601 time or in the compact form of file names. A time in whole seconds
+ * includes all of that second, because file names are no more precise.
+ */
 export function timeArgument(text: string): number {
   const full = text.replace(/^(\d{4})(\d\d)(\d\dT\d\d)(\d\d)(\d\dZ)$/, '$1-$2-$3:$4:$5');
   const [, day, seconds] = TIME.exec(full) ?? [];
@@ -132,6 +144,7 @@ export function timeArgument(text: string): number {
   if (day === undefined || Number.isNaN(atMs) || !new Date(day).toISOString().startsWith(day)) {
     throw new InvalidArgumentError('Give a time with its zone, as in 2026-12-18T16:00Z.');
   }
+  // `seconds` has three characters (":05") if the time has seconds but no fraction.
   return seconds?.length === 3 ? atMs + 999 : atMs;
 }
 
@@ -160,6 +173,7 @@ async function runRestore(path: string, options: RestoreOptions, command: Comman
   return useChain(await chainAt(folder, options.at), options, command, folder);
 }
 
+/** Checks, prints or restores the chain, depending on the options. */
 async function useChain(
   chain: Chain,
   options: RestoreOptions,
@@ -201,6 +215,10 @@ async function useChain(
   }
 }
 
+/**
+ * Checks for conflicts, restores roles and revocations, and then restores the keys. With
+ * `--dry-run`, it prints the changes instead.
+ */
 async function write(
   { kv, time, signal }: LongRun,
   selection: Selection,
@@ -261,7 +279,10 @@ function printCounts(
   return printView(format, { at, keys, ...counts, durationMs, ...access }, `${text}\n`);
 }
 
-/** A restore with --missing that has left keys as they are may not have done what was meant. */
+/**
+ * Explains what `--missing` has left unchanged, because the user may have expected more to be
+ * restored.
+ */
 function tellWhatIsLeft({ counts, notRestored }: Tally, { dryRun }: RestoreOptions): void {
   if (!dryRun && counts.written === 0)
     note('Keys that were deleted before this snapshot are in an earlier one: see --list and --at.');
@@ -271,7 +292,10 @@ function tellWhatIsLeft({ counts, notRestored }: Tally, { dryRun }: RestoreOptio
     );
 }
 
-/** The error of one write may say that it had no effect, although other writes had one. */
+/**
+ * Prints the progress so far, and converts an error to one that describes the whole restore. The
+ * error of a single write may say that it had no effect, although other writes did.
+ */
 export function asPartlyDone(error: unknown, { counts, hasUncountedWrites }: Tally): unknown {
   note(`Before it stopped: ${formatChanges(counts)}.`);
   if (!(error instanceof KvError)) return error;

@@ -1,3 +1,6 @@
+// Retries for `kvctl backup` and `kvctl restore`, which ride out cluster failures for as long as
+// `--give-up` allows.
+
 import { KvError } from '../../../src/core/errors.js';
 
 const RETRY_PAUSE_MS = 500;
@@ -7,7 +10,10 @@ export interface RetryPolicy {
   readonly giveUpMs: number;
 }
 
-/** Pauses before the next attempt. Throws the error if it is permanent or has lasted too long. */
+/**
+ * Pauses before the next attempt. Throws the error instead if it is not retryable, or if `giveUpMs`
+ * has passed since `sinceMs`.
+ */
 export async function pauseOrThrow(
   { time, giveUpMs }: RetryPolicy,
   error: unknown,

@@ -1,11 +1,15 @@
+// Decides whether the certificate revocations in a backup apply to the cluster that it is restored
+// to. A backup records the certificate authorities (CAs) of its cluster in the field `cas`.
+
 import { createHash } from 'node:crypto';
 import { publicKeyOf } from '../../../src/wire/tls/certificate.js';
 import type { Identity } from '../../../src/wire/tls/identity.js';
 import type { SavedAccess } from './file-format.js';
 
 /**
- * Returns a hash of the public key of each CA in an identity. Keys are compared, not certificates,
- * because a renewed CA has a new certificate and still vouches for everything that it has signed.
+ * Returns a hash of the public key of each CA that a TLS identity trusts or is signed by. Keys are
+ * compared rather than certificates, because a renewed CA has a new certificate and still vouches
+ * for everything that it has signed.
  */
 export function hashCaKeys({ roots, issuers }: Identity): string[] {
   const hashes = [...roots, ...issuers].map((ca) =>
@@ -15,9 +19,12 @@ export function hashCaKeys({ roots, issuers }: Identity): string[] {
 }
 
 /**
- * Removes the saved revocations if the cluster of `target` accepts no certificate of the cluster
- * that was backed up. They would protect nothing there, and reject its own certificates of the same
- * names. In doubt they stay: a backup of 0.6.0 has no `cas`, so only the cluster name can tell.
+ * Removes the saved revocations if the cluster of `target` accepts no certificate of `cluster`,
+ * which was backed up. They would protect nothing there, and would reject the target's own
+ * certificates with the same names. `foreign` lists the names that were removed.
+ *
+ * If in doubt, the revocations are kept. A backup from release 0.6.0 has no `cas`, so only the
+ * cluster names can be compared.
  */
 export function dropForeignRevocations(
   saved: SavedAccess,
@@ -34,6 +41,10 @@ export function dropForeignRevocations(
   return { access: { ...saved, revoked: new Map() }, foreign };
 }
 
+/**
+ * Describes the other CA or cluster that the revocations were made for. Returns undefined if they
+ * may apply to `target`.
+ */
 function findOtherOwner(
   { cas }: SavedAccess,
   cluster: string,

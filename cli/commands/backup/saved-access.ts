@@ -1,3 +1,6 @@
+// Fetches the access record (the custom roles and certificate revocations) for `kvctl backup`, and
+// finds the saved copy that `kvctl restore` should apply.
+
 import {
   ACCESS_KEY,
   decodeAccessIfValid,
@@ -37,9 +40,10 @@ export async function fetchAccess(
 }
 
 /**
- * Returns the roles and revocations to restore with a chain that has been read to its end, or
- * undefined if none were saved. The revocations of the folder's newest backup are added, so that
- * restoring earlier data does not readmit a certificate that was revoked later.
+ * Returns the roles and revocations to restore with a chain (a full backup and its increments), or
+ * undefined if none were saved. The chain must have been read to its end. The revocations of the
+ * folder's newest backup are added, so that restoring earlier data does not readmit a certificate
+ * that was revoked later.
  */
 export async function findSavedAccess(
   chain: Chain,
@@ -55,7 +59,10 @@ export async function findSavedAccess(
   return later?.access === undefined ? source.access : addLater(source.access, later.access);
 }
 
-/** The CA may have been replaced between two backups, so the revocations are for the CAs of both. */
+/**
+ * Adds the revocations of a later backup. The certificate authority may have been replaced in
+ * between, so the result lists the authorities (`cas`) of both.
+ */
 function addLater(first: SavedAccess, later: SavedAccess): SavedAccess {
   const revoking = [first, later].filter(({ revoked }) => revoked.size > 0);
   const isKnown = revoking.every(({ cas }) => cas !== undefined);

@@ -1,3 +1,7 @@
+// Selects the keys that `kvctl restore` takes from a backup (`--prefix`, `--key`), and renames them
+// (`--to`). Keys and prefixes are latin1 text here, and a key in that form is called a `name`. A
+// chain is a full backup plus its incremental backups.
+
 import { latin1Of } from '../../../src/core/bytes.js';
 import { usageError, type CommandFailure } from '../../output/failure.js';
 import { jsonToBytes } from '../../output/byte-text.js';
@@ -7,20 +11,31 @@ import type { Line } from './file-format.js';
 import type { Folder } from './folder.js';
 import { shown } from './key-merge.js';
 
-/** The keys of a chain that begin with `from`, with `to` in its place. */
+/**
+ * Selects the keys of a chain that start with the prefix `from`, and replaces that prefix with
+ * `to`.
+ */
 export interface Selection {
   readonly chain: Chain;
   readonly from: string;
   readonly to: string;
-  /** Only these keys, in their order. Undefined: all that begin with `from`. */
+  /** If set, only these keys are selected. They are sorted. */
   readonly keys?: ReadonlySet<string>;
-  /** No option has narrowed the selection, so it is all that was backed up. */
+  /**
+   * Whether no option has narrowed the selection, so that it covers everything that was backed up.
+   */
   readonly isWhole: boolean;
-  /** Where other snapshots lie. Undefined for a single file. */
+  /**
+   * The folder, which is searched for other snapshots if keys are not found. Undefined for a single
+   * file.
+   */
   readonly folder?: Folder | undefined;
 }
 
-/** Never selects more than was backed up, or `--replace` would delete all other keys. */
+/**
+ * Selects keys by prefix. The selection is never wider than the prefix that was backed up, because
+ * `--replace` would then delete all other keys.
+ */
 export function select(chain: Chain, prefix?: string, to?: string): Selection {
   const saved = savedPrefix(chain);
   const asked = prefix ?? saved;
@@ -34,7 +49,7 @@ export function select(chain: Chain, prefix?: string, to?: string): Selection {
   };
 }
 
-/** Selects single keys. `to` is another name for one key. */
+/** Selects individual keys. `to` renames the key, and is allowed only if there is just one. */
 export function selectKeys(chain: Chain, names: readonly string[], to?: string): Selection {
   const saved = savedPrefix(chain);
   if (!names.every((name) => name.startsWith(saved))) throw notSaved('--key', saved);
@@ -44,15 +59,15 @@ export function selectKeys(chain: Chain, names: readonly string[], to?: string):
   return { chain, from: names[0] as string, to, keys, isWhole: false };
 }
 
-/** The name that a selected key gets in the cluster. */
+/** Returns the name that a selected key gets in the cluster. */
 export function targetOf({ from, to }: Selection, name: string): string {
   return to + name.slice(from.length);
 }
 
 /**
- * The selected keys, under their names in the cluster. Throws at the end if there was none, or if a
- * named key is lacking: the keys that were meant are then in another snapshot, or mistyped. The whole
- * backup may be empty, unless another snapshot has keys.
+ * Yields the selected keys under their target names. Throws at the end if nothing matched or a
+ * `--key` was not found, because the intended keys are then in another snapshot or mistyped. An
+ * empty result is allowed only for a whole backup, and only if no other snapshot has keys.
  */
 export async function* selectedLines(selection: Selection): AsyncGenerator<Line[]> {
   const { chain, from, to, keys, isWhole, folder } = selection;
@@ -73,6 +88,10 @@ export async function* selectedLines(selection: Selection): AsyncGenerator<Line[
   if (!isWhole || other !== undefined) throw notFound(selection, key, other);
 }
 
+/**
+ * `key` is the `--key` that is missing, if any. `otherSnapshotTime` identifies a snapshot that has
+ * the requested data.
+ */
 function notFound(
   { chain, from, folder }: Selection,
   key?: string,
@@ -88,7 +107,7 @@ function notFound(
   return usageError(message, `Nothing was changed. ${advice}`);
 }
 
-/** The newest intact snapshot of the folder that has a wanted key. */
+/** Returns the file of the newest intact snapshot in the folder that has a wanted key. */
 async function newestWith(
   folder: Folder,
   isWanted: (line: Line) => boolean,
@@ -99,8 +118,8 @@ async function newestWith(
     try {
       const chain = await openChain(folder, name);
       if (await hasAny(readChain(chain), isWanted)) return chain.at(-1);
-      // The last snapshot has none. So the last increment that names one has deleted it, and the
-      // snapshot before that increment has it.
+      // The chain's last snapshot has no wanted key. The last increment that mentions one must
+      // therefore have deleted it, and the snapshot before that increment has it.
       for (let at = chain.length - 1; at > 0; at--)
         if (await hasAny((chain[at] as BackupFile).lines(), isWanted)) return chain[at - 1];
       for (const file of chain) searched.add(file.name);
@@ -111,7 +130,7 @@ async function newestWith(
   return undefined;
 }
 
-/** Reads to the end, because only there a chain shows that it is intact. */
+/** Always reads to the end, because only then is a chain known to be intact. */
 async function hasAny(
   batches: AsyncIterable<Line[]>,
   isWanted: (line: Line) => boolean,

@@ -1,3 +1,7 @@
+// Lets `kvctl restore` read a full backup from a single file or a pipe instead of a backup folder.
+// If a backup to a pipe had to restart, it wrote an `ABANDONED_LINE`, and everything up to the last
+// such line is skipped.
+
 import { randomUUID } from 'node:crypto';
 import { access, constants, open, rm, type FileHandle } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
@@ -13,11 +17,11 @@ import { unzipped } from './folder.js';
 
 const CHUNK_BYTES = 64 * 1024;
 const GZIP_START = 0x1f;
-/** By the first byte of the byte order mark. */
+/** Maps the first byte of a byte order mark to its encoding. */
 const ENCODINGS: Partial<Record<number, string>> = { 0xff: 'utf-16le', 0xfe: 'utf-16be' };
 const NEW_START = Buffer.from(`\n${ABANDONED}`);
 
-/** Runs `use` with the full backup in a file or a pipe, compressed or not. */
+/** Runs `use` with the full backup in a file or pipe, which may be gzip-compressed. */
 export async function withSingleFile(
   path: string,
   isFile: boolean,
@@ -36,13 +40,18 @@ export async function withSingleFile(
   await use(file);
 }
 
-/** Undoes what Windows shells and terminals do to text. The checksums prove the result right. */
+/**
+ * Undoes the changes that Windows shells and terminals make to text: UTF-16 encoding, carriage
+ * returns and blank lines. The backup's checksums verify the result.
+ */
 async function* asWritten(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer> {
   let decoder: TextDecoder | undefined;
+  // Stands in for the previous chunk's last character, so that line breaks are also collapsed
+  // across chunks.
   let last = '\n';
   for await (const chunk of chunks) {
     decoder ??= new TextDecoder(ENCODINGS[chunk[0] as number]);
-    // JSON escapes line breaks, so none of these is part of a key or value.
+    // JSON escapes line breaks, so none of those replaced here is part of a key or value.
     const text = (last + decoder.decode(chunk, { stream: true })).replaceAll(
       /[\r\n]{2,}|\r/g,
       '\n',
@@ -53,7 +62,7 @@ async function* asWritten(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Buf
   if (last !== '\n') yield Buffer.from('\n');
 }
 
-/** How many bytes at the start were abandoned. */
+/** Returns the offset just after the last `ABANDONED_LINE`, or 0 if there is none. */
 async function abandonedBytes(chunks: AsyncIterable<Buffer>): Promise<number> {
   let [read, abandoned] = [0, 0];
   let window = Buffer.alloc(0);
@@ -66,7 +75,10 @@ async function abandonedBytes(chunks: AsyncIterable<Buffer>): Promise<number> {
   return abandoned;
 }
 
-/** A restore reads twice. So a pipe is copied to a file, which is unlinked and so cannot remain. */
+/**
+ * Copies a pipe to a temporary file, because a restore reads its input more than once. The file is
+ * unlinked immediately, so it cannot be left behind.
+ */
 async function spool(path: string): Promise<FileHandle> {
   const { chunks } = openInput(path === '-' ? undefined : path, 'pipe a backup into this command');
   const folder = await chooseSpoolFolder();

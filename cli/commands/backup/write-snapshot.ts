@@ -1,3 +1,8 @@
+// Writes the contents of one backup file: the differences between a snapshot of the cluster and the
+// existing chain (a full backup and its increments). To save traffic, the snapshot scan returns
+// values only for recently written keys, and just versions for the others. A line's `name` is its
+// key as latin1 text.
+
 import type { Snapshot } from '../../../src/client/snapshots/snapshot.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import { keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
@@ -21,16 +26,19 @@ import { latin1Of } from '../../../src/core/bytes.js';
 export interface Writing {
   readonly origin: Origin;
   readonly snapshot: Snapshot;
-  /** What the file builds on. Empty for a full backup. */
+  /** The files that the new file builds on. It is empty for a full backup. */
   readonly chain: Chain;
   /** The name of the last backup that was made in the folder. */
   readonly previous?: string | undefined;
-  /** What an interrupted backup has written. Its values need not be fetched again. */
+  /** The partial file of an interrupted backup. Its values need not be fetched again. */
   readonly part?: BackupFile | undefined;
   /** Fetches the roles and revocations, if the backup is to include them. */
   readonly fetchAccess?: () => Promise<SavedAccess | undefined>;
+  /** Overrides the amount of text between two checksum lines. */
   readonly pieceCharacters?: number;
-  /** Called after each batch with the number of keys so far. It may rest. */
+  /**
+   * Is called after each batch with the number of keys so far. It may pause to throttle the backup.
+   */
   readonly onKeys: (keys: number) => Promise<void>;
 }
 
@@ -42,8 +50,8 @@ export interface Counts {
 }
 
 /**
- * One key in three places: `left.left` in the chain, `left.right` in the interrupted file, and
- * `right` in the snapshot, where it may lack its value.
+ * The lines of one key in three sources: `left.left` is from the chain, `left.right` from the
+ * partial file, and `right` from the snapshot, where the value may be omitted.
  */
 type Compared = Pair<Pair<Line, Line>, Line>;
 
@@ -62,7 +70,7 @@ export function headerOf({ origin, snapshot, chain, previous }: Writing): Header
 
 /**
  * Writes how the snapshot differs from the chain. The versions of all keys are compared, because a
- * write may arrive late under an old version, and the tombstone of a delete may be gone.
+ * write may arrive late with an old version, and the tombstone of a delete may have been collected.
  */
 export async function writeSnapshot(writing: Writing, append: Append): Promise<Counts> {
   const file = new FileWriter(headerOf(writing), append, writing.pieceCharacters);
@@ -81,15 +89,17 @@ export async function writeSnapshot(writing: Writing, append: Append): Promise<C
     await file.add(changes);
     await writing.onKeys(state.keys);
   }
-  // Read last, to include what was revoked while the backup ran.
+  // The roles and revocations are read last, to include what was revoked while the backup ran.
   const access = await writing.fetchAccess?.();
   if (access !== undefined) await file.addAccess(access);
   await file.end(state);
   return { keys: state.keys, changed: file.lines - deleted, deleted, access };
 }
 
+/** Joins the chain, the partial file and the snapshot by key. */
 function compare({ origin, snapshot, chain, part }: Writing): AsyncIterable<Compared[]> {
   const chainMs = chain.at(-1)?.momentMs ?? 0;
+  // The scan omits the values of versions up to this time, which the files probably contain.
   let valuesAfterMs = part?.momentMs ?? chainMs;
   async function* readPart(): AsyncGenerator<Line[]> {
     try {
@@ -97,6 +107,7 @@ function compare({ origin, snapshot, chain, part }: Writing): AsyncIterable<Comp
     } catch (error) {
       unlessDamaged(error);
     }
+    // The partial file has no further keys, so only the chain can supply values from here on.
     valuesAfterMs = chainMs;
   }
   async function* scan(): AsyncGenerator<Line[]> {
@@ -107,7 +118,10 @@ function compare({ origin, snapshot, chain, part }: Writing): AsyncIterable<Comp
   return mergeKeys(mergeKeys(readChain(chain), readPart()), scan());
 }
 
-/** For each pair the line of the snapshot, with its value from wherever it is at hand. */
+/**
+ * Returns the snapshot's line for each pair, or undefined if the snapshot lacks the key. An omitted
+ * value is taken from a file that has the same version, or else fetched with a second scan.
+ */
 async function withValues(
   snapshot: Snapshot,
   pairs: readonly Compared[],

@@ -1,3 +1,6 @@
+// Runs one YCSB-style workload against the cluster for `kvctl bench`: loads the records, issues a
+// random mix of operations, and collects their latencies.
+
 import { prefixEnd } from '../../../src/core/scans/key-range.js';
 import { sum } from '../../../src/observe/histogram.js';
 import type { Codec, Kv } from '../../../src/index.js';
@@ -14,14 +17,20 @@ export interface BenchOptions {
   readonly records: number;
   readonly valueBytes: number;
   readonly inFlight: number;
-  /** Operations started each second in an open loop. Undefined: a closed loop. */
+  /**
+   * The number of operations to start per second (open loop). If undefined, `inFlight` operations
+   * are kept running (closed loop).
+   */
   readonly rate?: number;
   readonly prefix: string;
   readonly seed: number;
 }
 
 const LOAD_IN_FLIGHT = 512;
-/** With large values, fewer puts run at once. Otherwise the last ones would miss their deadline. */
+/**
+ * Limits concurrent puts while large values are loaded. Otherwise the last ones would miss their
+ * deadline.
+ */
 const LOAD_BYTES_IN_FLIGHT = 16 * 1024 * 1024;
 const LONGEST_SCAN = 100;
 
@@ -37,10 +46,13 @@ export class BenchRun extends Benchmark<OperationKind> {
   readonly #store: BenchRecords;
   readonly #mix: () => OperationKind;
   readonly #choose: KeyChooser;
+  /** The exclusive upper bound of scans. */
   readonly #end: Uint8Array | undefined;
-  /** Number of the next record to insert. */
+  /** The number of the next record to insert. */
   #next: number;
-  /** Reads ask only for records whose inserts have ended. */
+  /**
+   * Counts the leading records whose inserts have all finished. Operations choose only among those.
+   */
   readonly #inserted: AcknowledgedPrefix;
 
   constructor(
@@ -58,7 +70,10 @@ export class BenchRun extends Benchmark<OperationKind> {
     this.#inserted = new AcknowledgedPrefix(options.records);
   }
 
-  /** Throws the first failure, because without all records the workload would measure something else. */
+  /**
+   * Stores the initial records. Throws the first failure, because the workload needs all of them
+   * for a valid measurement.
+   */
   async load(onProgress: (stored: number) => void): Promise<void> {
     let next = 0;
     let stored = 0;
@@ -83,7 +98,7 @@ export class BenchRun extends Benchmark<OperationKind> {
       : runOpenLoop(run, rate, inFlight, extent));
   }
 
-  /** Everything measured so far. Throws the first failure if no operation succeeded. */
+  /** Returns everything measured so far. Throws the first failure if no operation succeeded. */
   result() {
     const { errors, firstError } = this.tally;
     const all = OPERATIONS.map((kind) => [kind, this.tally.of(kind).summary()] as const);

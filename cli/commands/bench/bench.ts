@@ -1,3 +1,6 @@
+// `kvctl bench` measures a cluster's throughput and latency. This file defines the options, picks
+// the benchmark (a YCSB workload, compare-and-set, or staleness), and prints the results.
+
 import { Option } from 'commander';
 import { DEFAULT_CONSISTENCY } from '../../../src/core/quorums/consistency.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
@@ -20,6 +23,7 @@ interface BenchFlags extends BenchOptions {
   readonly workload: WorkloadName | 'cas';
   readonly operations?: number;
   readonly seconds?: number;
+  /** In milliseconds. */
   readonly warmup: number;
   readonly distribution?: Distribution;
   readonly load: boolean;
@@ -102,7 +106,10 @@ Examples:
     });
 }
 
-/** Ends at the first of --operations and --seconds, and after ten seconds if neither is given. */
+/**
+ * A run ends when it reaches --operations or --seconds, or after `DEFAULT_SECONDS` if neither is
+ * given.
+ */
 function extentOf({ operations, seconds, rate }: BenchFlags): Extent {
   const most = operations ?? Infinity;
   if (seconds !== undefined) return { operations: most, durationMs: seconds * 1_000 };
@@ -126,6 +133,7 @@ async function measureWorkload(workload: Workload, flags: BenchFlags, settings: 
     const beside = await (flags.echo ? measureBesideEcho : measureAlone)(run, flags);
     return { result: run.result(), echo: beside };
   });
+  // The cluster's throughput as a multiple of the echo server's.
   const timesEcho =
     echo && Math.round((result.perSecond / Math.max(echo.perSecond, 1)) * 100) / 100;
   const view = {
@@ -159,7 +167,10 @@ async function measureAlone(run: BenchRun, flags: BenchFlags): Promise<undefined
   await run.measure(extentOf(flags));
 }
 
-/** Resolves with the result of the echo server. */
+/**
+ * Measures the cluster and a bare gRPC echo server alternately, and returns the echo server's
+ * result.
+ */
 async function measureBesideEcho(run: BenchRun, flags: BenchFlags) {
   const { EchoRun } = await import('./echo-run.js');
   await using echo = await EchoRun.start(flags.valueBytes, flags.inFlight);
@@ -168,6 +179,9 @@ async function measureBesideEcho(run: BenchRun, flags: BenchFlags) {
   return echo.result();
 }
 
+/**
+ * Alternates between the benchmarks, so that a temporary slowdown of the machine affects them all.
+ */
 async function measureInRounds(
   runs: readonly Benchmark<string>[],
   what: string,
@@ -224,7 +238,7 @@ const LATENCIES = {
   MAX: 'maxMs',
 } as const;
 
-/** A row for each kind of operation. */
+/** Formats a table with a row for each kind of operation. */
 function latencyTable<T extends LatencySummary>(
   rows: Record<string, T>,
   more: Column<[string, T]>[] = [],

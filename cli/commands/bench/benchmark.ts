@@ -1,15 +1,17 @@
+// The base class of the benchmarks that `kvctl bench` runs, and the measurements that they collect.
+
 import { KvError } from '../../../src/core/errors.js';
 import type { Extent } from './load.js';
 import { Latencies } from '../../admin/latencies.js';
 
-/** What has been measured of some kinds of operation. */
+/** The latencies, by kind of operation, and the errors of a benchmark. */
 class Tally<Kind extends string> {
   /** How many operations failed, by error code. */
   readonly errors: Record<string, number> = {};
   firstError: unknown;
   /** Reads that found no record, or compare-and-sets that found another version. */
   misses = 0;
-  /** For how long a mix of the kinds was run. */
+  /** The total measuring time, for benchmarks that run all kinds of operation together. */
   durationMs = 0;
   readonly #latencies = new Map<Kind, Latencies>();
 
@@ -19,7 +21,10 @@ class Tally<Kind extends string> {
     return latencies;
   }
 
-  /** Counts an operation that began at `beganMs`. Never rejects. */
+  /**
+   * Awaits an operation that started at `startedAtMs`, and records its latency or error. Never
+   * rejects.
+   */
   async count(kind: Kind, beganMs: number, operation: Promise<unknown>): Promise<void> {
     try {
       await operation;
@@ -35,10 +40,10 @@ class Tally<Kind extends string> {
 export abstract class Benchmark<Kind extends string> {
   protected tally = new Tally<Kind>();
 
-  /** Runs the operations for `extent`, and adds to the result. */
+  /** Runs operations until `limit` is reached, and adds their measurements to `tally`. */
   abstract measure(extent: Extent): Promise<void>;
 
-  /** Runs the operations without measuring, so that caches and compiled code are ready. */
+  /** Runs operations and discards the measurements, so that caches and compiled code are warm. */
   async warmUp(durationMs: number): Promise<void> {
     await this.measure({ operations: Infinity, durationMs });
     this.tally = new Tally();

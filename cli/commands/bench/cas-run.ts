@@ -6,7 +6,7 @@ import { perSecondOf } from '../../output/format.js';
 import { Benchmark } from './benchmark.js';
 import type { BenchOptions } from './bench-run.js';
 
-/** The kinds of operation that are measured, each in turn, in this order. */
+/** The kinds of operation that are measured, one after another in this order. */
 const KINDS = ['QUORUM put', 'compare-and-set', 'QUORUM get', 'LINEARIZABLE get'] as const;
 type CasOperation = (typeof KINDS)[number];
 
@@ -14,17 +14,21 @@ const QUORUM = { consistency: 'QUORUM' } as const;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 
 /**
- * Compares compare-and-sets without contention and LINEARIZABLE reads with puts and reads at
- * QUORUM.
+ * The benchmark behind `kvctl bench --workload cas`. It compares uncontended compare-and-sets and
+ * LINEARIZABLE gets with QUORUM puts and gets.
  *
  * At most one operation per record is in flight, so `records` must be at least `inFlight`. Each
- * compare-and-set expects the version that the previous one of its record wrote.
+ * compare-and-set expects the version that the previous one wrote to its record.
  */
 export class CasRun extends Benchmark<CasOperation> {
   readonly #plain: BenchRecords;
   readonly #compared: BenchRecords;
+  /** The last known version of each record in `#casRecords`, by record number. */
   readonly #versions: Version[] = [];
-  /** Ring of the records that have no operation in flight. */
+  /**
+   * A ring buffer of the numbers of the records that have no operation in flight. `#taken` and
+   * `#returned` are its read and write positions.
+   */
   readonly #free: number[];
   #taken = 0;
   #returned = 0;
@@ -57,7 +61,7 @@ export class CasRun extends Benchmark<CasOperation> {
     onProgress(records);
   }
 
-  /** Measures each kind of operation for `extent`, and adds to the result. */
+  /** Measures each kind of operation up to `limit`, and adds to the result. */
   async measure(extent: Extent): Promise<void> {
     const { inFlight } = this.options;
     for (const operation of KINDS) {
@@ -66,7 +70,10 @@ export class CasRun extends Benchmark<CasOperation> {
     }
   }
 
-  /** Throws the first failure if some kind of operation never succeeded. */
+  /**
+   * Returns the measurements, the number of compare-and-sets that found another version (`lost`),
+   * and two throughput ratios. Throws the first failure if some kind of operation never succeeded.
+   */
   result() {
     const ratio = (a: CasOperation, b: CasOperation) =>
       Math.round((this.#measureOf(a).perSecond / this.#measureOf(b).perSecond) * 100) / 100;
@@ -106,7 +113,8 @@ export class CasRun extends Benchmark<CasOperation> {
     if (result.swapped) {
       this.#versions[number] = result.version;
     } else {
-      // An earlier compare-and-set of this record may have failed, and taken effect all the same.
+      // An earlier compare-and-set of this record may have taken effect although it reported an
+      // error.
       this.tally.misses++;
       if (result.found !== undefined) this.#versions[number] = result.found.version;
     }

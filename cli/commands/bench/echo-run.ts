@@ -8,8 +8,9 @@ import { runClosedLoop, type Extent } from './load.js';
 import { perSecondOf } from '../../output/format.js';
 
 /**
- * Measures how many unary calls per second a bare grpc-js echo server answers, in its own process.
- * No gRPC service on this machine with one call per request can be faster.
+ * The baseline for `kvctl bench --echo`. It measures how many unary calls per second a bare grpc-js
+ * echo server handles in a separate process. No gRPC service on this machine that uses one call per
+ * request can be faster.
  */
 export class EchoRun extends Benchmark<'echo'> {
   private constructor(
@@ -22,6 +23,7 @@ export class EchoRun extends Benchmark<'echo'> {
     super();
   }
 
+  /** Starts `kvctl echo-server`, which prints its endpoint, and connects to it. */
   static async start(bytes: number, inFlight: number): Promise<EchoRun> {
     const server = spawn(process.execPath, [process.argv[1] as string, 'echo-server'], {
       stdio: ['pipe', 'pipe', 'inherit'],
@@ -50,7 +52,7 @@ export class EchoRun extends Benchmark<'echo'> {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.client.close();
-    // The server ends when its standard input closes. So it ends too if this process dies.
+    // The server exits when its standard input closes, so it also exits if this process dies.
     this.server.stdin?.end();
     await this.exited;
   }

@@ -2,7 +2,10 @@ import { once } from 'node:events';
 import { writeData } from '../../output/output.js';
 import { Command } from 'commander';
 
-/** Started by `bench --echo`. Runs until its standard input ends. */
+/**
+ * The internal command that `kvctl bench --echo` starts as a child process, to measure bare gRPC as
+ * a baseline. It prints the endpoint of an echo server, and runs until its standard input closes.
+ */
 export function echoServerCommand(): Command {
   return new Command('echo-server').action(async () => {
     const { startEchoServer } = await import('../../../src/wire/server/echo.js');

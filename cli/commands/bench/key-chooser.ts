@@ -1,3 +1,6 @@
+// The random distributions with which `kvctl bench` picks the record for each request. They follow
+// the YCSB benchmark.
+
 import { scatter32, type Dice } from './dice.js';
 
 export const DISTRIBUTIONS = ['zipfian', 'uniform', 'latest'] as const;
@@ -16,8 +19,8 @@ export function createKeyChooser(distribution: Distribution, dice: Dice): KeyCho
       return (count) => count - 1 - zipf.rank(count);
     }
     case 'zipfian': {
-      // As in YCSB: ranks come from a huge constant range and are then scattered over the records.
-      // With a range that grows, other records would become the popular ones.
+      // As in YCSB, ranks are drawn from a huge constant range and then hashed onto the records. If
+      // the range grew with the record count, the set of popular records would change.
       const zipf = new Zipf(dice, SCRAMBLED_RANGE, SCRAMBLED_ZETA);
       return (count) => {
         const rank = zipf.rank(SCRAMBLED_RANGE);
@@ -27,14 +30,15 @@ export function createKeyChooser(distribution: Distribution, dice: Dice): KeyCho
   }
 }
 
-/** YCSB's constants: ten thousand million ranks, and the sum of 1/i^0.99 over them. */
+/** YCSB's constants: ten billion ranks, and the sum of 1/i^0.99 over them. */
 const SCRAMBLED_RANGE = 10_000_000_000;
 const SCRAMBLED_ZETA = 26.469_028_201_783_02;
+/** The skew of the Zipfian distribution. */
 const THETA = 0.99;
 
 /**
- * Draws ranks from 0 up, the lowest the most likely.
- * Gray et al. 1994, "Quickly generating billion-record synthetic databases".
+ * Draws Zipf-distributed ranks, of which 0 is the most likely. The algorithm and the names zeta,
+ * eta and theta are from Gray et al. 1994, "Quickly generating billion-record synthetic databases".
  */
 export class Zipf {
   #eta = 0;
@@ -48,7 +52,7 @@ export class Zipf {
     if (count > 0) this.#setEta();
   }
 
-  /** A rank below `count`. `count` may grow between calls, and must not shrink. */
+  /** Draws a rank below `count`. `count` may grow between calls, and must not shrink. */
   rank(count: number): number {
     if (count > this.count) this.#grow(count);
     const drawn = this.dice.fraction();

@@ -1,13 +1,21 @@
-/** Runs one operation, whose latency counts from `beganMs`. In an open loop it must not reject. */
+// The load generators of `kvctl bench`: a closed loop with fixed concurrency, and an open loop with
+// a fixed rate.
+
+/**
+ * Runs one operation, whose latency counts from `startedAtMs`. In an open loop, it must not reject.
+ */
 export type Operate = (beganMs: number) => Promise<void>;
 
-/** When to stop: at the first of both limits. */
+/** A run stops when it reaches either of these limits. */
 export interface Extent {
   readonly operations: number;
   readonly durationMs: number;
 }
 
-/** Measurements that are compared take turns, so that a slow phase of the machine slows them all. */
+/**
+ * Benchmarks that are compared alternate for this many rounds, so that a temporary slowdown of the
+ * machine affects them all.
+ */
 export const ROUNDS = 5;
 
 export function oneRoundOf({ operations, durationMs }: Extent): Extent {
@@ -38,13 +46,13 @@ export async function runClosedLoop(
 const TICK_MS = 1;
 
 /**
- * Open loop: starts `perSecond` operations each second, whether or not earlier ones have ended.
+ * Open loop: starts `perSecond` operations each second, whether or not earlier ones have finished.
  * Resolves with the duration in ms.
  *
- * During a stall, a closed loop sends nothing. So it measures the stall once, although a user's
- * requests would have kept arriving and waited too (coordinated omission; Tene, "How NOT to measure
- * latency"). Here latency counts from the time when an operation was due. At most `inFlight`
- * operations are in flight. The others wait, and the wait counts.
+ * During a stall, a closed loop sends nothing. It therefore measures the stall only once, although
+ * a user's requests would have kept arriving and waited too (coordinated omission; Tene, "How NOT
+ * to measure latency"). Here latency counts from the time when an operation was due. At most
+ * `inFlight` operations are in flight. The others wait, and that wait counts as latency.
  *
  * Operations that are due within the same millisecond start together.
  */

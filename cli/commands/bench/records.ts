@@ -1,10 +1,14 @@
 import { scatter32, type Dice } from './dice.js';
 
+/** Puts cycle through this many pregenerated values. */
 const VALUES = 64;
 /** Only this many keys are cached, which bounds memory. Others are built on each use. */
 const MOST_KEPT = 1_000_000;
 
-/** Keys and values of a benchmark. Values are random bytes, so that they do not compress. */
+/**
+ * Generates the keys and values that `kvctl bench` writes. Values are random bytes, so that they do
+ * not compress.
+ */
 export class BenchRecords {
   readonly #keys: Uint8Array[] = [];
   readonly #values: readonly Uint8Array[];
@@ -20,7 +24,10 @@ export class BenchRecords {
     );
   }
 
-  /** As in YCSB, the key hashes the record number, so consecutive records are not neighbours. */
+  /**
+   * Returns the key of a record. As in YCSB, it contains a hash of the record number, so
+   * consecutive records are not neighbors.
+   */
   key(number: number): Uint8Array {
     return number < MOST_KEPT ? (this.#keys[number] ??= this.#made(number)) : this.#made(number);
   }

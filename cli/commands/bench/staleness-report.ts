@@ -1,3 +1,6 @@
+// `kvctl bench --staleness` reports how often a read returns an outdated value, for each pair of
+// write and read consistency levels and at several delays after the write.
+
 import { sum } from '../../../src/observe/histogram.js';
 import { unavailable, usageError } from '../../output/failure.js';
 import { formatCount, formatItems, formatMs } from '../../output/format.js';
@@ -22,10 +25,13 @@ const COLUMNS: readonly Column<LevelPair>[] = [
   ),
   figure('READS', ({ readLatency }) => formatCount(readLatency.count)),
   figure('FAILED', ({ errors }) => formatCount(sum(Object.values(errors)))),
+  // A read cannot be stale if the read and write quorums overlap.
   { title: 'MAY BE STALE', cell: ({ overlaps }) => (overlaps ? 'no' : 'yes') },
 ];
 
-/** `kvctl bench --staleness`. Ctrl-C ends it early, with a report. */
+/**
+ * Runs the measurement and prints the report. Ctrl-C ends it early, and still prints the report.
+ */
 export async function reportStaleness(
   settings: Settings,
   prefix: string,

@@ -1,3 +1,5 @@
+// The operation mixes that `kvctl bench --workload` can run.
+
 import type { Dice } from './dice.js';
 import type { Distribution } from './key-chooser.js';
 
@@ -38,6 +40,7 @@ export const WORKLOADS = {
 
 export type WorkloadName = keyof typeof WORKLOADS;
 
+/** Returns a function that picks a random kind of operation, weighted by `shares`. */
 export function createMix(shares: Workload['shares'], dice: Dice): () => OperationKind {
   const drawn: OperationKind[] = OPERATIONS.flatMap((operation) =>
     Array.from({ length: shares[operation] ?? 0 }, () => operation),

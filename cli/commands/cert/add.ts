@@ -12,6 +12,10 @@ import {
 
 type AddOptions = IssueOptions & { role: string; address?: string };
 
+/**
+ * `kvctl cert add` issues one more identity file (a private key and its TLS certificate) from the
+ * certificate authority folder that `kvctl cert init` created.
+ */
 export function addCommand(): KvCommand {
   return new KvCommand('add', 'create an identity for an application, user or new node')
     .argument('<name>', 'name that identifies the holder in the audit log and in revocations')

@@ -1,3 +1,8 @@
+// Implements `kvctl cert init`, `add` and `renew` on a folder of PEM files. `ca.pem` holds the
+// certificate authority (CA) and the member list. Every other file is an identity: a private key, a
+// certificate that states a cluster, role and name, the CAs to trust, and a copy of the member
+// list.
+
 import type { X509Certificate } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { mkdir, readdir, rename, writeFile } from 'node:fs/promises';
@@ -22,34 +27,48 @@ const DAY_MS = 86_400_000;
 const CA_LIFE_MS = 3_653 * DAY_MS;
 const IDENTITY_LIFE_MS = 398 * DAY_MS;
 
-/** A file that a command has written. */
+/** Describes a file that a command has written. */
 export interface Issued {
   readonly file: string;
   readonly name: string;
   readonly role: string;
+  /** When the certificate expires. */
   readonly endsAtMs: number;
-  /** Where a node runs. */
+  /** The host of a node. It is undefined for other identities. */
   readonly host?: string | undefined;
 }
 
 export interface Renewal {
+  /**
+   * The validity period of the new certificates. By default, each keeps the length of its current
+   * one.
+   */
   readonly lifeMs?: number | undefined;
+  /** A new member list to write to the files. */
   readonly members?: readonly Member[] | undefined;
-  /** Asks when each name was revoked. `askers` are the identities to ask with, admins first. */
+  /**
+   * Fetches the time at which each name was revoked. `credentials` are the identities to connect
+   * with, admins first.
+   */
   readonly revoked?:
     ((askers: IdentitySource[]) => Promise<ReadonlyMap<string, number>>) | undefined;
+  /**
+   * Is called for each identity that is not renewed because it is revoked or no longer a member.
+   */
   readonly onSkip?: (name: string, why: string) => void;
 }
 
-/** What `ca.pem` holds. */
+/** The contents of `ca.pem`. */
 interface CaState {
   readonly cluster: string;
   readonly members: readonly Member[];
-  /** The first member list, if it has changed since. The cluster id is computed from it. */
+  /**
+   * The initial member list, if the members have changed since. The cluster id is computed from it.
+   */
   readonly founders?: string | undefined;
-  /** While the CA is being replaced: the old one, and then the new one. */
+  /** Normally one CA. During a CA rotation, the old CA followed by the new one. */
   readonly authorities: readonly Certified[];
-  /** How many of the three runs that replace the CA are complete. */
+  /** How many of the three runs of a CA rotation are complete. See {@link CaFolder.replaceCa}. */
   readonly runs: number;
 }
 
@@ -60,14 +79,14 @@ export class CaFolder {
     private state: CaState,
   ) {}
 
-  /** Makes a new folder with a CA, an identity for each member, and one for an admin. */
+  /** Creates a new folder with a CA, an identity for each member, and one for an admin. */
   static async init(
     folder: string,
     cluster: string,
     members: readonly Member[],
     lifeMs?: number,
   ): Promise<Issued[]> {
-    // Some file systems do not tell upper case from lower case.
+    // Some file systems are case-insensitive.
     const names = ['ca', 'admin', ...members.map(({ id }) => id.toLowerCase())];
     const twice = names.find((name, at) => names.indexOf(name) !== at);
     if (twice !== undefined) throw usageError(`--members: two files would be named ${twice}.pem`);
@@ -105,7 +124,10 @@ export class CaFolder {
     return this.state.members;
   }
 
-  /** The names of all identity files in the folder. */
+  /**
+   * Returns the names of all identities in the folder. It skips `ca.pem` and the `._` metadata
+   * files of macOS.
+   */
   async names(): Promise<string[]> {
     const files = (await readdir(this.folder)).filter((file) =>
       /^(?!ca\.pem$|\._).+\.pem$/.test(file),
@@ -113,12 +135,12 @@ export class CaFolder {
     return files.sort().map((file) => file.slice(0, -'.pem'.length));
   }
 
-  /** The text of an identity file. Throws unless this CA has issued it to `name`. */
+  /** Returns the text of an identity file. Throws unless this CA has issued it to `name`. */
   read(name: string): string {
     return readPem(this.#identity(name).given);
   }
 
-  /** Makes one more identity. `member` is for a node that the member list does not have yet. */
+  /** Issues one more identity. `member` is given for a node that is not yet in the member list. */
   async add(name: string, role: string, lifeMs?: number, member?: Member): Promise<Issued> {
     const { members } = this.state;
     if (existsSync(this.#fileOf(name))) {
@@ -147,8 +169,8 @@ export class CaFolder {
 
   /**
    * Gives identities a new key and certificate, and the CA a new certificate for the same key.
-   * `due`: those in the last third of their life. Revoked names and former members are renewed
-   * only if they are named.
+   * `due` selects the identities in the last third of their validity period. Revoked names and
+   * former members are renewed only if they are named explicitly.
    */
   async renew(which: 'due' | 'all' | readonly string[], renewal: Renewal = {}): Promise<Issued[]> {
     const { lifeMs, members } = renewal;
@@ -165,8 +187,13 @@ export class CaFolder {
   }
 
   /**
-   * The next of three runs: trust a new CA, sign with it, forget the old one. A run counts only
-   * when all its files are written, so one that was interrupted is repeated.
+   * Performs the next of the three runs of a CA rotation. Each run reissues the identities:
+   *
+   * 1. They trust both CAs, and are signed by the old one.
+   * 2. They trust both CAs, and are signed by the new one.
+   * 3. They trust only the new CA.
+   *
+   * A run counts only when all its files are written, so an interrupted run is repeated.
    */
   async replaceCa(
     renewal: Renewal = {},
@@ -185,14 +212,18 @@ export class CaFolder {
         ? { ...this.state, authorities: authorities.slice(1), runs: 0 }
         : { ...this.state, runs: run };
     const issued = await this.#rewrite(identities, renewal.lifeMs);
-    // A file of the old CA would stop every later renewal.
+    // Move skipped identities away, because a file signed by the old CA would make every later
+    // renewal fail.
     for (const { given } of run === 3 ? found.filter((one) => !identities.includes(one)) : [])
       await rename(given, `${given}.old`);
     await this.#save();
     return { run, issued };
   }
 
-  /** The founders keep their ids and zones, because a first start derives the cluster from them. */
+  /**
+   * Replaces the member list. The founders (the initial members) keep their ids and zones, because
+   * a node's first start derives the cluster from them. Only their addresses are updated.
+   */
   #setMembers(next: readonly Member[]): void {
     const members = parseSetting('members', listOf(next), 'the member list');
     const first = parseSetting('members', this.state.founders ?? listOf(this.members), 'founders');
@@ -200,15 +231,19 @@ export class CaFolder {
       ...founder,
       address: members.find(({ id }) => id === founder.id)?.address ?? founder.address,
     }));
-    // A founder may have moved to the address of one that has left. No list may have an address
-    // twice, so the old addresses stay, and nodes find each other through their seeds.
+    // A founder may have moved to the address of one that has left. A list must not contain an
+    // address twice, so in that case the old addresses stay, and nodes find each other through
+    // their seeds.
     const isValid = new Set(moved.map(({ address }) => address)).size === moved.length;
     const founders = listOf(isValid ? moved : first);
     const hasChanged = this.state.founders !== undefined || founders !== listOf(members);
     this.state = { ...this.state, members, founders: hasChanged ? founders : undefined };
   }
 
-  /** Leaves out revoked names and former members, whom a new certificate would let in again. */
+  /**
+   * Returns `wanted` without revoked names and former members, which a new certificate would
+   * readmit.
+   */
   async #admitted(
     wanted: readonly IdentitySource[],
     all: readonly IdentitySource[],
@@ -237,7 +272,7 @@ export class CaFolder {
   #identity(name: string): IdentitySource {
     const source = new IdentitySource(this.#fileOf(name));
     const { identity, label } = source;
-    // Otherwise whoever can put a file into the folder would have it signed.
+    // Without this check, anyone who can put a file into the folder could get it signed.
     const isOurs = this.state.authorities.some(({ certificate }) =>
       isSignedBy(identity.certificate, certificate),
     );
@@ -260,16 +295,19 @@ export class CaFolder {
     return issued;
   }
 
+  /** Issues a new key and certificate, and writes them to the identity's file. */
   async #write(name: string, role: string, lifeMs = IDENTITY_LIFE_MS): Promise<Issued> {
     const { cluster, members, authorities, runs } = this.state;
+    // The new CA signs from the second run of a rotation on. After the third, it is the only CA.
     const signer = authorities[runs === 2 ? 1 : 0] as Certified;
+    // Strips the port, and the brackets of an IPv6 address.
     const host = members.find(({ id }) => id === name)?.address.replace(/^\[|\]?:\d+$/g, '');
     // Quorate checks only the URI. Clients in other languages check the host.
     const hosts = role === NODE_ROLE ? [...new Set([name, host ?? name, 'localhost'])] : [];
     const validity = fromNow(lifeMs);
     const uris = [`quorate://${cluster}/${role}/${name}`];
     const own = await issue(signer, { name, uris, hosts, ...validity });
-    // The signer comes last, so that a file that is cut off anywhere is no valid identity.
+    // The signer comes last, so that a file that is truncated anywhere is not a valid identity.
     const trusted = [...authorities.filter((each) => each !== signer), signer].map(
       ({ certificate }) => certificate,
     );
@@ -321,12 +359,19 @@ function listOf(members: readonly Member[]): string {
   return members.map(({ id, address, zone }) => `${id}=${address}/${zone}`).join(',');
 }
 
-/** Not dated back, because a new certificate must not look older than a revocation of its name. */
+/**
+ * The period is not backdated, because a new certificate must not look older than a revocation of
+ * its name.
+ */
 function fromNow(lifeMs: number): Validity {
   const notBeforeMs = Math.floor(Date.now() / 1_000) * 1_000;
   return { notBeforeMs, notAfterMs: notBeforeMs + lifeMs };
 }
 
+/**
+ * Returns whether the identity's certificate, or that of an issuer, is in the last third of its
+ * validity period.
+ */
 function isDue({ holder, issuers }: Identity): boolean {
   return [holder, ...issuers.map(validityOf)].some(
     ({ notBeforeMs, notAfterMs }) => notAfterMs - Date.now() <= (notAfterMs - notBeforeMs) / 3,

@@ -20,6 +20,10 @@ const COLUMNS: readonly Column<CertificateReport>[] = [
   { title: 'ENDS', cell: ({ endsAtMs }) => whenText(endsAtMs - Date.now()) },
 ];
 
+/**
+ * `kvctl cert check` asks every node which TLS certificates are in use and lists them. It fails if
+ * a certificate expires soon, or if a node has no identity or cannot load its identity file.
+ */
 export function checkCommand(): KvCommand {
   return new KvCommand(
     'check',

@@ -8,6 +8,10 @@ import { loadCaFolder, type IssueOptions, validForOption, printIssued } from './
 
 type InitOptions = Partial<IssueOptions> & { members?: string; kubernetes?: string };
 
+/**
+ * `kvctl cert init` sets up TLS for a cluster. It creates a folder with a certificate authority
+ * (CA) and the first identity files, each of which holds a private key and its certificate.
+ */
 export function initCommand(): KvCommand {
   return new KvCommand(
     'init',

@@ -1,3 +1,5 @@
+// The options and output that are shared by the `kvctl cert` subcommands that issue identity files.
+
 import { Option } from 'commander';
 import { NODE_ROLE, toSecond } from '../../../src/wire/tls/certificate.js';
 import { printFields, printRows } from '../../output/output.js';
@@ -5,13 +7,18 @@ import { durationBetween, outputOf } from '../../options/settings.js';
 import type { Issued } from './ca-folder.js';
 import { KvCommand } from '../../options/kv-command.js';
 
-/** Loaded late: no other command, and no node, needs the library that issues certificates. */
+/**
+ * Imports `CaFolder` on demand, because no other command, and no node, needs the library that
+ * issues certificates.
+ */
 export const loadCaFolder = async () => (await import('./ca-folder.js')).CaFolder;
 
 export const FOLDER_OPTION = ['--in <folder>', 'CA folder created by `kvctl cert init`'] as const;
 
 export interface IssueOptions {
+  /** The folder of the certificate authority (`--in`). */
   readonly in: string;
+  /** In milliseconds. */
   readonly validFor?: number;
 }
 
@@ -22,6 +29,7 @@ export function validForOption(byDefault: string): Option {
   return new Option('--valid-for <duration>', about).argParser(parse);
 }
 
+/** Prints the files that were written. The table format also says what to do with each. */
 export function printIssued(command: KvCommand, issued: readonly Issued[]): Promise<void> {
   const format = outputOf(command);
   const fields = issued.map((each) => [each.file, adviceOn(each)] as const);
@@ -32,6 +40,7 @@ export function printIssued(command: KvCommand, issued: readonly Issued[]): Prom
 function adviceOn({ name, role, host, endsAtMs }: Issued): string {
   if (name === 'ca')
     return 'signs identities. Keep it where you keep root passwords, and off the nodes';
+  // The node is a pod of the Helm chart.
   if (host?.startsWith(`${name}.quorate.`) && host.endsWith('.svc'))
     return 'upload it with `kvctl cert secrets --nodes`';
   if (role === NODE_ROLE) return `copy it to ${host ?? name}`;

@@ -1,3 +1,6 @@
+// Creates the keys and X.509 certificates for `kvctl cert`: a self-signed certificate authority
+// (CA), and the certificates that it issues to nodes and clients.
+
 // @peculiar/x509 needs reflect-metadata to be loaded first.
 // oxlint-disable-next-line import/no-unassigned-import
 import 'reflect-metadata';
@@ -13,6 +16,7 @@ import { isIP } from 'node:net';
 import * as x509 from '@peculiar/x509';
 import type { Validity } from '../../../src/wire/tls/certificate.js';
 
+/** A private key and its certificate. */
 export interface Certified {
   readonly key: KeyObject;
   readonly certificate: X509Certificate;
@@ -27,7 +31,10 @@ export interface CertificateRequest extends Validity {
 
 const ALGORITHM = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' };
 
-/** Makes a CA. With `renewed`, keeps its key and name, so that what it has signed stays valid. */
+/**
+ * Creates a CA. With `renewed`, it keeps that CA's key and name, so that the certificates it has
+ * signed stay valid.
+ */
 export function issueAuthority(
   cluster: string,
   validity: Validity,
@@ -45,7 +52,7 @@ export function issueAuthority(
   ]);
 }
 
-/** Makes a new key, and a certificate for it. */
+/** Creates a new key, and a certificate for it that is signed by `authority`. */
 export function issue(authority: Certified, request: CertificateRequest): Promise<Certified> {
   const { name, uris, hosts } = request;
   const { serverAuth, clientAuth } = x509.ExtendedKeyUsage;
@@ -61,6 +68,7 @@ export function issue(authority: Certified, request: CertificateRequest): Promis
   ]);
 }
 
+/** The subject or issuer of a certificate. `key` is its private key. */
 interface Party {
   readonly name: x509.Name;
   readonly key: KeyObject;

@@ -1,4 +1,6 @@
-// The pod, Service and Secret names in this file must match those in cluster/deploy/chart.
+// Kubernetes support for `kvctl cert`: the member list of the Helm chart, and Secrets that contain
+// identity files (a private key and its certificate). The pod, Service and Secret names in this
+// file must match those in cluster/deploy/chart.
 
 import type { Member } from '../../../src/core/cluster/placement.js';
 import { usageError } from '../../output/failure.js';
@@ -17,7 +19,7 @@ export interface KubernetesSecret {
   readonly data: Readonly<Record<string, string>>;
 }
 
-/** The three pods that form a new cluster, each in its own zone. */
+/** Returns the three pods that form a new cluster, each in its own zone. */
 export function kubernetesMembers(namespace: string): Member[] {
   if (!DNS_LABEL.test(namespace)) throw usageError(`--kubernetes: a namespace ${DNS_LABEL_RULE}`);
   return ['a', 'b', 'c'].map((zone, ordinal) => {
@@ -26,7 +28,10 @@ export function kubernetesMembers(namespace: string): Member[] {
   });
 }
 
-/** One Secret for all nodes, because the pods of a StatefulSet cannot mount different Secrets. */
+/**
+ * Builds one Secret for all nodes, because the pods of a StatefulSet cannot mount different
+ * Secrets.
+ */
 export async function nodesSecret(folder: CaFolder): Promise<KubernetesSecret> {
   // A pod that loses its file fails only at its next restart, so a node is left out only if it is
   // missing from both the member list and the folder.

@@ -1,3 +1,7 @@
+// `kvctl cert renew` reissues the identity files (private key and certificate) in the folder of a
+// certificate authority (CA). It can also update the member list in those files, or rotate the CA
+// in three runs. `CaFolder` does the work.
+
 import { Option } from 'commander';
 import type { Member } from '../../../src/core/cluster/placement.js';
 import { usageError } from '../../output/failure.js';
@@ -96,7 +100,10 @@ export function renewCommand(): KvCommand {
     });
 }
 
-/** The member list that the options ask for. A member keeps its zone unless one is given. */
+/**
+ * Returns the member list that the options ask for, or undefined if they do not change it. A member
+ * keeps its zone unless one is given.
+ */
 function membersAfter(
   members: readonly Member[],
   names: readonly string[],

@@ -8,8 +8,12 @@ import { note } from '../../output/output.js';
 import { parseEndpoints, type Settings } from '../../options/settings.js';
 
 /**
- * Asks the cluster when which name was revoked. Renewing must also work while the cluster is down,
- * so a failure is only a warning. An identity may itself be revoked, so the next one is then tried.
+ * Fetches the time at which each certificate name was revoked, so that `kvctl cert renew` can skip
+ * those names. Renewal must also work while the cluster is down, so a failure is only a warning.
+ *
+ * It connects with `--identity`, or else tries each of `identities`, because one may itself be
+ * revoked. Unless the user gave endpoints (`hasEndpoints`), it uses those listed in the identity
+ * file.
  */
 export async function askRevoked(
   settings: Settings,

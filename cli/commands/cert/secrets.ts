@@ -4,6 +4,10 @@ import { clientSecret, nodesSecret } from './kubernetes.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { loadCaFolder, FOLDER_OPTION } from './issue-options.js';
 
+/**
+ * `kvctl cert secrets` prints identity files (private key and certificate) from the folder of the
+ * certificate authority as Kubernetes Secrets.
+ */
 export function secretsCommand(): KvCommand {
   return new KvCommand('secrets', 'print identities as Kubernetes Secrets, for kubectl apply')
     .argument(

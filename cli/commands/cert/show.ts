@@ -6,6 +6,10 @@ import { openIdentity, outputOf, settingsOf } from '../../options/settings.js';
 import { whenText } from '../../admin/identity-notes.js';
 import { KvCommand } from '../../options/kv-command.js';
 
+/**
+ * `kvctl cert show` describes an identity file: whom its TLS certificate names, when it is valid,
+ * and which certificate authorities sign it and are trusted. It needs no cluster.
+ */
 export function showCommand(): KvCommand {
   return new KvCommand('show', 'show the holder and expiry time of an identity')
     .argument('[file]', 'an identity file, folder or context (default: --identity)')

@@ -1,6 +1,10 @@
 import { KvCommand } from '../../options/kv-command.js';
 import { run } from './run-change.js';
 
+/**
+ * Defines `kvctl cluster abort`. An abort is submitted and followed like any other membership
+ * change.
+ */
 export function abortCommand(): KvCommand {
   return new KvCommand(
     'abort',

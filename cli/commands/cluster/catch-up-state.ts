@@ -16,21 +16,25 @@ import { withoutName } from '../../admin/repair-view.js';
 import type { StopCheck } from '../../admin/tolerance/stop-check.js';
 
 /**
- * Decides whether a zone has caught up, from the comparisons that its nodes have completed.
+ * Tracks the repairs that `kvctl cluster catch-up` runs, and decides from them whether a zone has
+ * received the writes that it missed during an outage.
  *
  * A replica is current if the replicas that it has not been compared with are too few to have
  * acknowledged a write on their own. The zone has caught up if, for every key, its current replicas
  * form a local quorum, because every local read then includes one of them.
  */
 export class CatchUpState {
-  /** The pairs of nodes that were compared completely, as keys made by {@link pairOf}. */
+  /** The pairs of nodes that were compared completely, as keys made by {@link buildPairKey}. */
   readonly #compared = new Set<string>();
-  /** Why the last repair of a node was incomplete. */
+  /** Why the last repair was incomplete, by node id. */
   readonly #problems = new Map<string, string>();
 
   constructor(private readonly zone: string) {}
 
-  /** The nodes of the zone that are connected to a replica which they still need. */
+  /**
+   * Returns the zone's serving nodes that can reach a replica with which they must still be
+   * compared.
+   */
   findRepairable(look: Look): SeenMember[] {
     return look.nodes.filter(
       (node) =>
@@ -40,6 +44,7 @@ export class CatchUpState {
     );
   }
 
+  /** Records the results of a repair run. */
   record(look: Look, rows: readonly RepairRow[]): void {
     for (const { node } of rows) this.#problems.delete(node);
     for (const row of rows) {
@@ -55,6 +60,7 @@ export class CatchUpState {
     }
   }
 
+  /** Returns `yes` if the zone has caught up, and lists its lagging nodes as `unavailable`. */
   check(look: Look): StopCheck {
     const lagging = look.nodes.flatMap((node) => {
       const reason = node.zone === this.zone ? this.#whyLagging(look, node) : undefined;
@@ -102,7 +108,10 @@ export class CatchUpState {
   }
 }
 
-/** A comparison covers only the partitions that the two nodes shared under that member list. */
+/**
+ * The key includes the member list version, because a comparison covers only the partitions that
+ * the two nodes shared under that list.
+ */
 function pairOf({ cluster }: Look, node: string, peer: string): string {
   return `${cluster.placementVersion} ${node} ${peer}`;
 }
@@ -111,7 +120,7 @@ function replicaSetsOf({ cluster }: Look): readonly (readonly Member[])[] {
   return replicasBy({ members: cluster.members, replication: cluster.replicationFactor });
 }
 
-/** Whether `some` of a key's `replicas` are enough for the request. */
+/** Whether `subset` of a key's `replicas` is enough for the request. */
 function formsQuorum(
   some: readonly Member[],
   replicas: readonly Member[],

@@ -10,6 +10,7 @@ import { CatchUpState } from './catch-up-state.js';
 import { findChange, unsafeBecause, type StopCheck } from '../../admin/tolerance/stop-check.js';
 import { lookAtNewestList, pollForAnswer } from './stop-polling.js';
 
+/** Defines `kvctl cluster catch-up`, which repairs the nodes of a zone after an outage. */
 export function catchUpCommand(): KvCommand {
   return new KvCommand('catch-up', 'wait until a region has the writes that it missed')
     .argument('<zone>', 'name of the zone')
@@ -52,6 +53,10 @@ Example:
     });
 }
 
+/**
+ * Repairs the zone's nodes repeatedly until it has caught up or `waitMs` has passed. It shares the
+ * polling loop and result type of the stop checks: `yes` means caught up.
+ */
 function catchUp(settings: Settings, zone: string, waitMs: number): Promise<StopCheck> {
   const state = new CatchUpState(zone);
   let look: Look | undefined;

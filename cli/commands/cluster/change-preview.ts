@@ -1,3 +1,6 @@
+// Builds and renders the preview that kvctl prints before a membership change, such as `cluster
+// add` or `cluster remove`.
+
 import { reportTolerance, type Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
@@ -18,14 +21,17 @@ import {
   renderTolerance,
 } from '../../admin/tolerance/tolerance-view.js';
 
-/** What a member change would do to fault tolerance and to the disks. */
+/** What a membership change would do to fault tolerance and disk use. */
 export interface ChangePreview {
   readonly faultTolerance: Readonly<Record<'before' | 'after', readonly Tolerance[]>>;
   readonly disks: readonly DiskForecast[];
   readonly warnings: readonly string[];
 }
 
-/** `checked` is the result of a dry run of the change. */
+/**
+ * Compares the current placement with the planned one. `dryRun` is the cluster's response to a dry
+ * run of the change.
+ */
 export async function previewChange(
   settings: Settings,
   change: MemberChange,
@@ -70,7 +76,10 @@ export async function previewChange(
   return { faultTolerance, disks, warnings };
 }
 
-/** A change waits for every member that it does not declare absent or lost. */
+/**
+ * Returns a warning for each unresponsive member that the change does not declare absent or lost,
+ * because the change would wait for it.
+ */
 export function warnOfDownMembers({ cluster, nodes }: Look, change: MemberChange): string[] {
   const declared = change.kind === 'rescue' ? change.lost : change.absent;
   return idsOf(nodes.filter(({ report }) => report === undefined))

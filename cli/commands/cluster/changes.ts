@@ -4,6 +4,10 @@ import { ChangeClient } from '../../admin/follow-change.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { waitLine, membersLine, print } from './run-change.js';
 
+/**
+ * Defines `kvctl cluster changes`. A membership change first copies data to the new replicas, and
+ * then switches requests to the new member list.
+ */
 export function changesCommand(): KvCommand {
   return new KvCommand(
     'changes',

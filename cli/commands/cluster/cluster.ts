@@ -15,6 +15,7 @@ import { prepareStopCommand } from './prepare-stop.js';
 import { statusCommand } from './status.js';
 import { placementCommand } from './placement.js';
 
+/** Defines `kvctl cluster`, which only groups its subcommands. */
 export function clusterCommand(): KvCommand {
   return new KvCommand(
     'cluster',

@@ -5,6 +5,10 @@ import { printView } from '../../output/output.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { asKvError } from '../../output/failure.js';
 
+/**
+ * Defines `kvctl cluster finalize`, the irreversible last step of a rolling upgrade. One node
+ * coordinates it, and returns the names of the features that it enabled.
+ */
 export function finalizeCommand(): KvCommand {
   return new KvCommand(
     'finalize',
@@ -34,13 +38,19 @@ fails, it is safe to run it again. A new cluster finalizes automatically.`,
 const IF_UNKNOWN =
   'Do not go back to the earlier release. Run `kvctl cluster finalize` again when all members serve.';
 
-/** If the node did not answer, the general advice would not say that the way back may be gone. */
+/**
+ * Replaces the advice of an error that may have taken effect, because the generic advice does not
+ * warn that a downgrade may no longer be possible.
+ */
 export function withAdvice(error: KvError): KvError {
   const { code, message, outcome } = error;
   return outcome === 'none' ? error : new KvError(code, message, { outcome, advice: IF_UNKNOWN });
 }
 
-/** The endpoint of the node with most features. An older node would find nothing to finalize. */
+/**
+ * Returns the endpoint of the node that supports the most features. An older node would find
+ * nothing to finalize.
+ */
 function newestOf(nodes: readonly NodeReport[]): string {
   const [newest] = nodes.toSorted((a, b) => featureCount(b) - featureCount(a));
   if (newest?.report?.upgrade !== undefined) return newest.endpoint;

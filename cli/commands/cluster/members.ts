@@ -1,10 +1,13 @@
+// `kvctl cluster members` prints the member list as a matrix of gossip states. A "belief" is one
+// node's gossip state for another member: alive, suspect or dead.
+
 import type { BeliefReport } from '../../../src/wire/messages/reports.js';
 import { formatDuration } from '../../output/format.js';
 import { reportNodes, type NodeReport } from '../../admin/node-reports.js';
 import { note, printRows, type Column } from '../../output/output.js';
 import { KvCommand } from '../../options/kv-command.js';
 
-/** With more members, the table has one column that sums up all beliefs, not one for each node. */
+/** With more members, the table has one summary column instead of a column for each node. */
 const MAX_MATRIX = 9;
 
 type MemberRow = ReturnType<typeof memberRows>[number];
@@ -32,7 +35,10 @@ placement.`,
     });
 }
 
-/** What the other nodes believe about each member. One that did not answer has no `belief`. */
+/**
+ * Builds a row for each member, with every other node's belief about it. `belief` is undefined if
+ * the node `by` did not respond.
+ */
 export function memberRows(nodes: readonly NodeReport[]) {
   return nodes.map(({ id, address, zone }) => ({
     id,
@@ -69,7 +75,10 @@ function beliefText(belief: BeliefReport | undefined): string {
   return belief.status === 'alive' ? 'alive' : `${belief.status} ${formatDuration(belief.forMs)}`;
 }
 
-/** `alive by 97, dead by 2 (n5, n7)`: names the nodes that disagree with most others. */
+/**
+ * Counts the beliefs, and names the nodes that disagree with most others: `alive by 97, dead by 2
+ * (n5, n7)`.
+ */
 function summaryOf(believed: MemberRow['believed']): string {
   const byStatus = new Map<string, string[]>();
   for (const { by, belief } of believed) {
@@ -82,7 +91,7 @@ function summaryOf(believed: MemberRow['believed']): string {
     .join(', ');
 }
 
-/** Notes about members with a new address, and about nodes that did not answer. */
+/** Returns notes about members with a new address, and about nodes that did not respond. */
 function memberNotes(nodes: readonly NodeReport[]): string[] {
   const moved = new Map<string, string>();
   for (const { report } of nodes) {
@@ -99,7 +108,7 @@ function memberNotes(nodes: readonly NodeReport[]): string[] {
   ];
 }
 
-/** A member in machine output. Documented in cli/README.md. */
+/** Converts a row to its JSON output, which is documented in cli/README.md. */
 function memberView({ id, address, zone, believed }: MemberRow) {
   return {
     id,

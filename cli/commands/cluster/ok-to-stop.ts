@@ -8,6 +8,7 @@ import { listArgument, waitArgument, type Settings } from '../../options/setting
 import { checkStop, findChange, type StopCheck } from '../../admin/tolerance/stop-check.js';
 import { lookAtNewestList, pollForAnswer, reportAnswer } from './stop-polling.js';
 
+/** Defines `kvctl cluster ok-to-stop`, a read-only check for scripts that restart nodes. */
 export function okToStopCommand(): KvCommand {
   return new KvCommand('ok-to-stop', 'check that all keys stay available if these nodes stop now')
     .argument('<nodes...>', 'ids of the nodes that would be down at the same time', listArgument)
@@ -39,6 +40,7 @@ Example:
     });
 }
 
+/** Repeats the check until its result is final or `waitMs` has passed. */
 function waitForAnswer(
   settings: Settings,
   ids: readonly string[],
@@ -56,7 +58,10 @@ function waitForAnswer(
   });
 }
 
-/** A removed node may stop, but a mistyped id must never get a yes. So a non-member must answer. */
+/**
+ * Throws unless the non-member `id` responds at one of --endpoints. A removed node may stop, but a
+ * mistyped id must never be reported as safe.
+ */
 async function requireAtEndpoint(id: string, settings: Settings, look: Look): Promise<void> {
   const answers = await Promise.all(
     settings.endpoints.map((endpoint) =>

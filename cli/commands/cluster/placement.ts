@@ -11,6 +11,10 @@ import { figure, printFields, printRows, type Column } from '../../output/output
 import { keyArgument, keyHexOption } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 
+/**
+ * Defines `kvctl cluster placement`. It computes the placement locally from the member list.
+ * `preference[partition]` lists a partition's replicas in order, as indexes into `members`.
+ */
 export function placementCommand(): KvCommand {
   return new KvCommand(
     'placement',

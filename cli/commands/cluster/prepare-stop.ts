@@ -1,3 +1,8 @@
+// `kvctl cluster prepare-stop` waits until a node can stop safely, and keeps concurrent callers
+// from stopping too many nodes at once. The caller announces an intent (`waiting` or `stopping`) in
+// its node's status, and then checks again, counting every other `stopping` node as down.
+// Announcements expire on their own.
+
 import type { KvError } from '../../../src/core/errors.js';
 import { STOP_INTENT_TTL_MS } from '../../../src/node/stop-announcement.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
@@ -60,7 +65,10 @@ Examples:
 
 type FoundNode = Awaited<ReturnType<typeof statusOf>>;
 
-/** Retries, because a hook that gave up on a busy node would let it stop unchecked. */
+/**
+ * Fetches the node's status. It retries, because a preStop hook that gave up on a busy node would
+ * let it stop unchecked.
+ */
 async function findNode(name: string, settings: Settings, waitMs: number): Promise<FoundNode> {
   let found: FoundNode | undefined;
   const { reason } = await pollForAnswer(settings, waitMs, async () => {
@@ -71,7 +79,7 @@ async function findNode(name: string, settings: Settings, waitMs: number): Promi
   throw unavailable(`the node did not respond: ${reason}`, IF_DOWN_ADVICE);
 }
 
-/** Waits until the node may stop. Its announcement stays in place only if the answer is yes. */
+/** Waits until the node may stop. Its announcement stays in place only if the result is `yes`. */
 export async function waitForTurn(
   node: UnaryClient,
   settings: Settings,
@@ -85,15 +93,18 @@ export async function waitForTurn(
     const own = await node.status({ brief: true }).catch(failIfNotRunning);
     nodeId = own.nodeId;
     if (isOutOfService(own)) {
-      // The node may begin to serve before it stops. It refuses the call until it has read the roles.
+      // Announce anyway, because the node may begin to serve before it stops. Errors are ignored,
+      // because the node refuses the call until it has read the roles.
       await node.announceStop('stopping').catch(asKvError);
       return safeBecause(`it is ${own.state}, so the cluster does not rely on it`);
     }
     look = await lookAtNewestList(settings, look);
     const { check, intent } = decideTurn(look, own.nodeId, settings);
+    // A release that reports no intent cannot take announcements.
     if (!own.conditions?.stopIntent) return check;
     const previous = await node.announceStop(intent);
-    // Of two callers that announce first and check afterwards, at least one sees the other.
+    // A yes counts only if `stopping` was announced before the check. Of two callers that announce
+    // first and check afterwards, at least one sees the other.
     const wasAnnounced = own.conditions.stopIntent === 'stopping' && previous === 'stopping';
     if (check.answer !== 'yes' || wasAnnounced) return check;
     return isConfirming ? unsafeBecause('its reservation was lost') : checkOnce(true);
@@ -123,7 +134,10 @@ async function announceToPeers(id: string, settings: Settings, look?: Look): Pro
   );
 }
 
-/** Makes a refused connection final. It is not a yes, because the address may be wrong. */
+/**
+ * Turns a refused connection into a non-retryable failure. It does not count as safe to stop,
+ * because the address may be wrong.
+ */
 function failIfNotRunning(error: KvError): never {
   if (error.socketError !== 'ECONNREFUSED') throw error;
   throw unavailable(`the node is not running: ${error.message}`, IF_DOWN_ADVICE);

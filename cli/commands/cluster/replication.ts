@@ -3,6 +3,10 @@ import { usageError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { type Flags, changing, run } from './run-change.js';
 
+/**
+ * Defines `kvctl cluster replication`, which runs as a membership change. `absent` lists down
+ * members that the change must not wait for.
+ */
 export function replicationCommand(): KvCommand {
   return changing('replication', 'change the replication factor')
     .argument(

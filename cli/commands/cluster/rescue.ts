@@ -2,6 +2,10 @@ import { listArgument } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { run } from './run-change.js';
 
+/**
+ * Defines `kvctl cluster rescue`, a forced membership change for a cluster that has lost its
+ * majority. `runMemberChange` reads --yes, and without it only does a dry run.
+ */
 export function rescueCommand(): KvCommand {
   return new KvCommand(
     'rescue',

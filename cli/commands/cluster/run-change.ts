@@ -1,3 +1,7 @@
+// What the membership commands (`cluster add`, `remove`, `replace`, `zone`, `replication`, `abort`
+// and `rescue`) share: their options, and the flow that previews a change, begins it, shows its
+// progress and prints advice.
+
 import { Progress } from '../../output/progress.js';
 import { Option } from 'commander';
 import { PARTITIONS, type Member } from '../../../src/core/cluster/placement.js';
@@ -13,11 +17,12 @@ import { ChangeClient, type ChangeWatcher } from '../../admin/follow-change.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { previewChange, renderPreview, type ChangePreview } from './change-preview.js';
 
-/** Most waits are over within this time, and not worth a line. */
+/** What a change is waiting for is printed only after this delay, because most waits end sooner. */
 const QUIET_MS = 2_000;
 const NOTHING = 'There is nothing to change.';
 
 export interface Flags {
+  /** Members that are down, and that the change must not wait for. */
   readonly absent: string[];
   readonly dead?: true;
   readonly dryRun?: true;
@@ -29,6 +34,7 @@ export const DEAD_OPTION = [
   'confirm that the node is down and that no client can reach it',
 ] as const;
 
+/** Creates a command with the --absent and --dry-run options. */
 export function changing(name: string, description: string): KvCommand {
   return new KvCommand(name, description)
     .addOption(
@@ -45,6 +51,10 @@ export function changing(name: string, description: string): KvCommand {
     );
 }
 
+/**
+ * Previews and executes a change. With --dry-run, or for a rescue without --yes, it stops after the
+ * preview.
+ */
 export async function run(command: KvCommand, change: MemberChange): Promise<void> {
   const settings = settingsOf(command);
   const { dryRun, yes } = command.opts<Flags>();
@@ -74,8 +84,8 @@ export async function run(command: KvCommand, change: MemberChange): Promise<voi
 }
 
 /**
- * Has the cluster check the change, and shows its consequences. They go to stderr, because scripts
- * read the result from stdout.
+ * Has the cluster validate the change in a dry run, and prints its consequences. They go to stderr,
+ * because scripts read the result from stdout.
  */
 async function checkAndPreview(
   client: ChangeClient,
@@ -83,6 +93,7 @@ async function checkAndPreview(
   settings: Settings,
 ): Promise<ChangeBegun & Partial<ChangePreview>> {
   const checked = await client.begin(change, true);
+  // An empty description means that there is nothing to change.
   if (checked.change === '') return checked;
   try {
     // Once data is moving, the sizes of the stores no longer show the state before the change.
@@ -96,10 +107,12 @@ async function checkAndPreview(
   }
 }
 
+/** Shows a progress bar while data is copied, and the nodes that the change is waiting for. */
 class ChangeView implements ChangeWatcher {
   #bar: Progress | undefined;
   readonly #shown = { verb: 'copied ahead', items: 'records', total: 0 };
   #waits = '';
+  /** When to print the current waits. Infinity once they have been printed. */
   #tellAtMs = Infinity;
 
   constructor(readonly beforeBegin: () => Promise<unknown>) {}
@@ -130,6 +143,10 @@ class ChangeView implements ChangeWatcher {
   }
 }
 
+/**
+ * Describes a change. For a rescue, `endangered` lists the partitions that may lose acknowledged
+ * writes, and `withoutCopy` those with no replica left.
+ */
 function linesOf({ change, endangered, withoutCopy }: ChangeBegun): string[] {
   if (endangered.length === 0) return [change || NOTHING];
   const which =
@@ -178,6 +195,7 @@ function* warningsBefore(
   }
 }
 
+/** Yields the warnings and follow-up steps to print after a completed change. */
 function* adviceAfter(
   change: MemberChange,
   end: ChangeProgress,
@@ -206,12 +224,14 @@ export function print({ output }: Settings, view: object, lines: readonly string
   return printView(output, view, `${lines.map(printable).join('\n')}\n`);
 }
 
+/** Parses `ID[=HOST:PORT][/ZONE]`. An omitted address is empty. */
 export function nodeOf(text: string, zone = ''): Member {
   const [, id = '', address = '', own = zone] =
     /^([^=/]*)(?:=([^/]*))?(?:\/(.*))?$/.exec(text) ?? [];
   return { id, address, zone: own };
 }
 
+/** Returns the members given in --absent, plus node `id` if --dead is set. */
 export function absentOf(id: string, { absent, dead }: Flags): string[] {
   return dead ? [...absent, id] : absent;
 }

@@ -1,3 +1,6 @@
+// `kvctl cluster status` queries every member, and prints tables of node status, repair state and
+// fault tolerance, followed by warnings. The help text below explains the columns.
+
 import { printable } from '../../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatMs } from '../../output/format.js';
 import { isoTime } from '../../output/entry-view.js';
@@ -48,8 +51,8 @@ const STATUS_COLUMNS: readonly Column<NodeReport>[] = [
 ];
 
 /**
- * Scripts find the cells of -o raw by position, so these columns never change. People see KEYS in
- * place of COMMIT, which jumps at each start of a node and tells them nothing.
+ * Scripts find the cells of `-o raw` by position, so the raw columns never change. The table shows
+ * KEYS in place of COMMIT, which jumps at each start of a node and means little to an operator.
  */
 const COMMIT = reported('COMMIT', ({ commitCounter }) => commitCounter, formatCount);
 const RAW_STATUS_COLUMNS = STATUS_COLUMNS.filter(
@@ -124,7 +127,7 @@ The last lines list the features that all nodes support, and the next step of a 
     });
 }
 
-/** Names damaged stores that a node has kept, and which take up disk space. */
+/** Describes the damaged stores that a node has moved aside and kept, which take up disk space. */
 function storeNotes({ id, report }: NodeReport): string[] {
   // Until the node is rebuilt, --trust-folder may have to recover the data from such a store.
   const advice = (folder: string): string =>
@@ -137,7 +140,7 @@ function storeNotes({ id, report }: NodeReport): string[] {
   );
 }
 
-/** Undefined when a majority of the members is connected. */
+/** Returns a failure unless a majority of the members is connected. */
 function splitFailure(look: Look): CommandFailure | undefined {
   const able = look.nodes.filter(({ report }) => report !== undefined && reachesMajority(report));
   if (able.length >= majority(look.nodes.length)) return undefined;
@@ -149,7 +152,7 @@ function splitFailure(look: Look): CommandFailure | undefined {
   );
 }
 
-/** A node in machine output: its own report, and what was measured from here. */
+/** Converts a node to its JSON output: its own report, plus what kvctl measured. */
 function nodeView({ id, address, zone, report, roundTripMs, reason }: NodeReport) {
   if (report === undefined) return { id, address, zone, reachable: false, reason };
   const { nodeId: _, hlc: __, ...status } = report;

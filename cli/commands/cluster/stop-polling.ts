@@ -1,4 +1,5 @@
-// What `ok-to-stop` and `prepare-stop` share: polling the cluster, and reporting the answer.
+// The polling loop of `cluster ok-to-stop`, `prepare-stop` and `catch-up`, and the output of the
+// first two. A check results in `yes`, `not-now` (waiting may help) or `never`.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../../src/core/errors.js';
@@ -13,7 +14,10 @@ import { listLeadOf, unsafeBecause, type StopCheck } from '../../admin/tolerance
 
 const POLL_MS = 500;
 
-/** Checks until the answer is final or the time is up. Reports each new reason for waiting. */
+/**
+ * Repeats a check until its result is final or the time is up, and prints each new reason for
+ * waiting. A retryable error counts as `not-now`.
+ */
 export async function pollForAnswer(
   settings: Settings,
   waitMs: number,
@@ -35,7 +39,10 @@ export async function pollForAnswer(
   }
 }
 
-/** Reads every member's status. If the first node to respond missed a membership change, asks another. */
+/**
+ * Fetches every member's status. If the member list came from a node that missed a membership
+ * change, fetches again through a node with a newer list.
+ */
 export async function lookAtNewestList(
   settings: Settings,
   earlier: Look | undefined,
@@ -45,7 +52,7 @@ export async function lookAtNewestList(
   return newer ? reportNodes({ ...settings, endpoints: [newer.endpoint] }) : look;
 }
 
-/** Prints the answer. Unless it is yes, throws the failure that sets the exit code. */
+/** Prints the result. Unless it is `yes`, throws the failure that sets the exit code. */
 export async function reportAnswer(
   settings: Settings,
   nodes: readonly string[],

@@ -8,6 +8,10 @@ import { interruption } from '../../process/interruption.js';
 import { onceHeld, release, runWhile, type HeldLease } from '../../process/run-while.js';
 import { type LeaseFlags, thisProcess, leaseCommand } from './lease-command.js';
 
+/**
+ * `kvctl elect` campaigns in a leader election, and holds the leadership while a command runs or
+ * until it is stopped. With `--observe`, it only prints the leaders.
+ */
 export function electCommand(): KvCommand {
   return leaseCommand(
     'elect',
@@ -62,7 +66,7 @@ Examples:
     });
 }
 
-/** Holds the leadership until it is lost, or `stopped` fires. */
+/** Holds the leadership until it is lost or `stopped` aborts, and returns the exit code. */
 async function lead(held: HeldLease, stopped: AbortSignal): Promise<number> {
   if (!stopped.aborted && !held.signal.aborted)
     await Promise.race([once(stopped, 'abort'), once(held.signal, 'abort')]);

@@ -1,17 +1,25 @@
+// The options that `kvctl lock` and `kvctl elect` share. Both commands hold a lease while a child
+// process runs.
+
 import { hostname } from 'node:os';
 import { KvCommand } from '../../options/kv-command.js';
 import { waitArgument, durationBetween, graceOption } from '../../options/settings.js';
 
+/** The parsed options. Durations are in milliseconds. */
 export interface LeaseFlags {
+  /** The holder name that others see. */
   readonly as?: string;
   readonly ttl?: number;
   readonly wait?: number;
+  /** How long the child process has between SIGTERM and SIGKILL. */
   readonly grace: number;
+  /** Applies only to `kvctl elect`. */
   readonly observe?: true;
 }
 
 export const thisProcess = (): string => `${hostname()}:${process.pid}`;
 
+/** Creates a command with the lease options. `holderHelp` is the help text of `--as`. */
 export function leaseCommand(name: string, description: string, holder: string): KvCommand {
   return new KvCommand(name, description)
     .option('--as <text>', `${holder} (default: HOST:PID)`)

@@ -3,6 +3,10 @@ import { KvCommand } from '../../options/kv-command.js';
 import { onceHeld, runWhile } from '../../process/run-while.js';
 import { type LeaseFlags, thisProcess, leaseCommand } from './lease-command.js';
 
+/**
+ * `kvctl lock` acquires a distributed lock, runs a child process while it holds the lock's lease,
+ * and exits with the child's exit code.
+ */
 export function lockCommand(): KvCommand {
   return leaseCommand(
     'lock',

@@ -1,3 +1,6 @@
+// `kvctl outcome` looks up a LINEARIZABLE write by its request id, to find out whether it took
+// effect although it timed out or failed with an unknown outcome.
+
 import { parseRequestId } from '../../../src/core/paxos/request-id.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import { withKv } from '../../options/connection.js';

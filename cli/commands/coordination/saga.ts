@@ -1,3 +1,8 @@
+// `kvctl saga list` and `kvctl saga show` inspect the runs of sagas, which applications execute
+// through the SDK. A saga is a sequence of steps that either all complete or are all undone. Each
+// run has a log under `saga/NAME/run/ID` and, while it is unfinished, a lease under
+// `saga/NAME/open/ID`.
+
 import { parseRunLog, statusOf } from '../../../src/client/sagas/run-log.js';
 import type { Kv, SagaStatus } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
@@ -6,7 +11,7 @@ import { note, printFields, printRows, type Column } from '../../output/output.j
 import { isoTime, writtenAt } from '../../output/entry-view.js';
 import { KvCommand } from '../../options/kv-command.js';
 
-/** A run in machine output. Documented in cli/README.md. */
+/** A run as it appears in JSON output. It is documented in cli/README.md. */
 interface RunView extends Pick<SagaStatus<unknown>, 'done' | 'failed' | 'failures' | 'error'> {
   readonly saga: string;
   readonly id: string;
@@ -15,6 +20,7 @@ interface RunView extends Pick<SagaStatus<unknown>, 'done' | 'failed' | 'failure
 }
 
 type ListFlags = { all?: true; limit: number; namespace?: string };
+/** `details` holds the run's input and step results, which only `saga show` prints. */
 type Row = { readonly view: RunView; readonly problem: string; readonly more: object };
 
 const COLUMNS: readonly Column<Row>[] = [
@@ -84,7 +90,10 @@ export function sagaCommand(): KvCommand {
   return new KvCommand('saga', 'inspect saga runs').addCommand(list).addCommand(show);
 }
 
-/** Undefined if there is none, or if a program keeps something else under its key. */
+/**
+ * Returns undefined if the run does not exist, or if an application stores unrelated data under its
+ * key.
+ */
 async function readRun(kv: Kv<Uint8Array>, saga: string, id: string): Promise<Row | undefined> {
   const [stored, lease] = await Promise.all(
     ['run', 'open'].map((kind) => kv.getEntry(`${saga}/${kind}/${id}`)),

@@ -1,3 +1,6 @@
+// `kvctl transact` reads checks, puts and deletes as JSON lines, and commits them as one atomic
+// transaction. It reads and validates the whole input before it writes anything.
+
 import { latin1Of } from '../../../src/core/bytes.js';
 import { invalidArgument, KvError } from '../../../src/core/errors.js';
 import { formatVersion, parseVersion } from '../../../src/core/records/version.js';
@@ -27,7 +30,7 @@ interface TransactOptions {
   readonly dryRun?: true;
 }
 
-/** A check and a change for each key. */
+/** Allows one check and one write for each key. */
 const MAX_LINES = 2 * MAX_TRANSACTION_KEYS;
 
 export function transactCommand(): KvCommand {
@@ -61,7 +64,7 @@ Example:
       await withKv(settings, async (kv) => {
         const transaction = kv.transaction();
         const all = lines.flatMap((record) => addLine(transaction, record));
-        // Of several writes of a key, the last one counts.
+        // If a key is written several times, the last write wins.
         const writes = [...new Map(all.map((write) => [latin1Of(write.key), write])).values()];
         if (!dryRun) return printCommit(settings.output, await transaction.commit(), writes);
         const bytes = writes.reduce((sum, { value }) => sum + (value?.length ?? 0), 0);
@@ -91,7 +94,10 @@ async function readLines(file?: string, encoding?: string): Promise<InputRecord[
   return lines;
 }
 
-/** Returns the write that the line asks for. A check has none. */
+/**
+ * Adds a line to the transaction. Returns the write that it requests, or an empty array for a
+ * check.
+ */
 function addLine(transaction: Transaction<Uint8Array>, record: InputRecord): PlannedWrite[] {
   const json = Object('value' in record && record.value) as Fields;
   try {
@@ -103,7 +109,7 @@ function addLine(transaction: Transaction<Uint8Array>, record: InputRecord): Pla
   }
 }
 
-/** Returns the write, or what is wrong with the line. */
+/** Adds a put or delete. Returns that write, or a message if the line is invalid. */
 function addChange(transaction: Transaction<Uint8Array>, json: Fields): PlannedWrite[] | string {
   if (!['put', 'del', 'delete'].includes(json['op'] as string))
     return 'op: must be "check", "put" or "del"';
@@ -115,7 +121,7 @@ function addChange(transaction: Transaction<Uint8Array>, json: Fields): PlannedW
   return [operation as PlannedWrite];
 }
 
-/** Returns no write, or what is wrong with the line. */
+/** Adds a check. Returns an empty array, or a message if the line is invalid. */
 function addCheck(transaction: Transaction<Uint8Array>, json: Fields): PlannedWrite[] | string {
   const { op: _, key, ...rest } = json;
   const bytes = jsonToBytes(key);
@@ -134,6 +140,7 @@ function badLine({ line }: InputRecord, problem: string): Error {
   return usageError(`line ${line}: ${problem}; nothing was written`);
 }
 
+/** Prints the result of the commit. Throws if a check failed. */
 async function printCommit(
   format: Format,
   result: CommitResult<Uint8Array>,

@@ -1,3 +1,6 @@
+// `kvctl clock` shows each node's wall clock and hybrid logical clock (HLC). A node whose clock is
+// too far off is quarantined, which means that it coordinates no writes.
+
 import { formatVersion } from '../../../src/core/records/version.js';
 import { formatMs } from '../../output/format.js';
 import { isoTime } from '../../output/entry-view.js';

@@ -1,3 +1,7 @@
+// `kvctl doctor` samples the status of every node twice, and applies the rules in `admin/findings`
+// to the result. It prints a one-line verdict on the cluster's health, and then each finding (a
+// problem, with advice).
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../../src/core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
@@ -18,6 +22,7 @@ import { describeTradeOffs, isAboutLayout } from '../../admin/findings/layout-ri
 import { reportLiveTolerance } from '../../admin/tolerance/unavailable-nodes.js';
 
 const BETWEEN_LOOKS_MS = 1_000;
+/** The minimum time that a node gets to return its status, unless --timeout is given. */
 const ANSWER_WITHIN_MS = 3_000;
 /**
  * On a machine that is short of CPU, handshakes are slow too. So the default timeout is at least
@@ -50,6 +55,7 @@ export function doctorCommand(): KvCommand {
     .run(async (settings, options: Flags, command: KvCommand) => {
       const { output, timeoutMs } = settings;
       const isDefault = command.getOptionValueSourceWithGlobals('timeout') === 'default';
+      // `performance.now()` is the time since this process started.
       const scaledMs = Math.min(Math.round(START_TIMES * performance.now()), MAX_TIMEOUT_MS);
       const statusTimeoutMs = isDefault ? Math.max(ANSWER_WITHIN_MS, scaledMs) : timeoutMs;
       const found = await diagnose({ ...settings, statusTimeoutMs }, options.probe);
@@ -65,7 +71,10 @@ export function doctorCommand(): KvCommand {
     });
 }
 
-/** Looks at all members twice, a second apart. Rejects with UNAVAILABLE if no endpoint answers. */
+/**
+ * Samples all members twice, a second apart, and derives the findings. Rejects with UNAVAILABLE if
+ * no endpoint responds.
+ */
 export async function diagnose(given: Settings, probes = false): Promise<Diagnosis> {
   const settings = { ...given, timeoutMs: Math.max(given.timeoutMs, given.statusTimeoutMs) };
   const told = new Map<string, Pick<SeenMember, 'welcome' | 'slow'>>();
@@ -120,7 +129,10 @@ function failedProbes(probed: Map<string, KvError | undefined>): Finding[] {
   });
 }
 
-/** Another probe may replace the key meanwhile, so the read accepts any later version too. */
+/**
+ * Writes, reads and deletes a reserved key through one node. A concurrent probe may overwrite the
+ * key, so the read also accepts a later version.
+ */
 async function probe(client: UnaryClient, nodeId: string): Promise<undefined> {
   const key = reservedKey(`probe/${nodeId}`);
   const { version } = await client.put(key, Buffer.from('probe'), { ttlMs: 60_000 });

@@ -8,6 +8,7 @@ import { askEach, lookAgain, type Look } from '../../admin/look.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { type NodeEvent, readEvents, inOrder, eventLine } from '../../admin/node-events.js';
 
+/** Defines `kvctl events`, which merges the log lines that the nodes keep in memory. */
 export function eventsCommand(): KvCommand {
   return new KvCommand('events', 'show the last 1,000 log lines of every node, ordered by time')
     .option('-f, --follow', 'keep printing new lines, polling once per second')
@@ -22,6 +23,7 @@ export function eventsCommand(): KvCommand {
     });
 }
 
+/** Polls all nodes every second, forever, and yields the events that have not been shown yet. */
 async function* laterEvents(
   settings: Settings,
   first: Look,
@@ -41,7 +43,8 @@ async function* laterEvents(
     }
     const { answers } = await askEach(settings, look, (client) => client.events());
     for (const [node, { events }] of answers) {
-      // After a restart the last line is not found, and all lines are new.
+      // Drop all events up to the last one shown. After a restart that one is not found, so all are
+      // new.
       const { sequence, atMs } = last.get(node) ?? {};
       events.splice(0, events.findIndex((e) => e.sequence === sequence && e.atMs === atMs) + 1);
       for (const event of events) last.set(node, event);

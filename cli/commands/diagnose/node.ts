@@ -1,3 +1,6 @@
+// `kvctl node status` prints one node's status report as a list of fields, followed by a table of
+// its connections to its peers.
+
 import { formatVersion } from '../../../src/core/records/version.js';
 import type {
   ContentsReport,
@@ -105,7 +108,10 @@ function storeText({ storeBytes, contents }: NodeStatusReport): string {
   return `${size}: about ${formatBytes(liveBytes)} live, ${formatBytes(deadBytes)} dead`;
 }
 
-/** Without a connection nothing is measured, and the last measurement would mislead. */
+/**
+ * Formats a measurement for a connected peer. Without a connection nothing is measured, and the
+ * last value would mislead.
+ */
 function measured({ state }: PeerStatusReport, ms: number): string {
   return state === 'connected' ? formatMs(ms) : '-';
 }

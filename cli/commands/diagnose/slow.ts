@@ -1,3 +1,6 @@
+// `kvctl slow` lists the slowest or the failed requests that the nodes have logged. THROUGH is the
+// node that coordinated a request, and WAITED FOR names the replicas that delayed it.
+
 import { InvalidArgumentError } from 'commander';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { formatMs } from '../../output/format.js';
@@ -48,12 +51,16 @@ function limitArgument(text: string): number {
   throw new InvalidArgumentError('It must be a whole number of 1 to 9999.');
 }
 
-/** Each event stands below the first request that it concerns. */
+/**
+ * Renders the table, with each related log event printed once, below the first request that it
+ * concerns.
+ */
 export function slowText(rows: readonly Row[]): string {
   const shown = new Set<string>();
   let text = '';
   for (const [at, line] of renderTable(COLUMNS, rows).trimEnd().split('\n').entries()) {
     text += `${line}\n`;
+    // Line 0 is the table's header.
     for (const event of rows[at - 1]?.events.map(eventLine) ?? []) {
       if (!shown.has(event)) text += `  ${event}`;
       shown.add(event);

@@ -1,3 +1,6 @@
+// `kvctl top` is a full-screen display that refreshes every second. Single keys switch between four
+// views: node load, and the output of `doctor`, `slow` and `events`.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import { formatBytes, formatCount, formatMs } from '../../output/format.js';
 import { reportNodes } from '../../admin/node-reports.js';
@@ -16,7 +19,7 @@ import { rowOf } from '../../admin/node-load.js';
 const EVERY_MS = 1_000;
 const KEYS = 'n nodes   d doctor   s slow   e events   q quit';
 const CTRL_C = '\u0003';
-/** The terminal's second screen, without a cursor and without wrapping lines. */
+/** Switches to the terminal's alternate screen, hides the cursor and disables line wrapping. */
 const ENTER = '\u001B[?1049h\u001B[?25l\u001B[?7l';
 const LEAVE = '\u001B[?7h\u001B[?25h\u001B[?1049l';
 const CLEAR = '\u001B[H\u001B[J';
@@ -36,8 +39,10 @@ const COLUMNS: readonly Column<Row>[] = [
   load('MEMORY', 'memoryBytes', formatBytes),
 ];
 
+/** Renders one screen. `lines` is the available height. */
 type View = (settings: Settings, look: Look, lines: number) => string | Promise<string>;
 
+/** The views, by the key that selects them. */
 const VIEWS: Readonly<Record<string, View>> = {
   n: (_, look) => nodesText(look),
   d: async (settings) => diagnosisText(await diagnose(settings)),
@@ -63,6 +68,7 @@ export function topCommand(): KvCommand {
     });
 }
 
+/** Redraws the selected view every second and after each key press, until the process exits. */
 async function live(settings: Settings, first: Look): Promise<never> {
   let look = first;
   let view = VIEWS['n'] as View;

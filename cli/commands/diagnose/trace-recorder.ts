@@ -2,13 +2,18 @@ import { randomBytes } from 'node:crypto';
 import type { TraceApi, TraceContext, TraceSpan } from '../../../src/client/options.js';
 import type { Span } from '../../../src/wire/messages/reports.js';
 
+/** The context key under which the parent span's id is stored. */
 const PARENT = Symbol('parent');
 
-/** As much of OpenTelemetry as the SDK needs. Everything is sampled, and is part of one trace. */
+/**
+ * A minimal implementation of the OpenTelemetry trace API, which `kvctl trace` passes to the SDK to
+ * record the client's spans in memory. Every span is sampled, and all belong to one trace.
+ */
 export class TraceRecorder implements TraceApi {
   readonly traceId = randomBytes(16).toString('hex');
   /** The spans that have ended. */
   readonly spans: Span[] = [];
+  /** A placeholder for the active span, which carries the trace id and the sampled flag. */
   readonly #root = this.#start('', '', {});
 
   getActiveSpan(): TraceSpan {

@@ -12,6 +12,10 @@ import { traceText } from '../../admin/trace-view.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { readSpans } from '../../admin/trace-spans.js';
 
+/**
+ * Defines `kvctl trace`. Its subcommands are the ordinary key commands with tracing turned on, plus
+ * `show` for a trace that was recorded earlier.
+ */
 export function traceCommand(): KvCommand {
   const trace = new KvCommand(
     'trace',
@@ -42,6 +46,10 @@ Example:
   return trace.addCommand(show);
 }
 
+/**
+ * Creates the `tracing` setting: a recorder for the client's spans, and a callback that adds the
+ * nodes' spans after the request and prints the timeline.
+ */
 async function tracingWith(draw: (spans: readonly Span[]) => string): Promise<Settings['tracing']> {
   // Loaded late, so that other commands start fast.
   const { TraceRecorder } = await import('./trace-recorder.js');

@@ -1,19 +1,24 @@
 /**
- * Tracks how many records are done without a gap, from the first one on. Records end in any order.
- * So after an interruption, an import may skip only the records before the first one that is not
- * done.
+ * Tracks the longest run of finished records at the start of an input, like a cumulative
+ * acknowledgment in TCP. Records finish in any order, so an interrupted `kvctl import` may skip
+ * only those before the first unfinished one.
  */
 export class AcknowledgedPrefix {
-  /** Records that are done beyond the prefix: index to end byte. */
+  /**
+   * The finished records beyond the prefix. It maps a record's index to its end offset in the
+   * input.
+   */
   readonly #doneEnds = new Map<number, number>();
 
-  /** The length of the prefix, in records and in bytes of the input. */
+  /** `records` and `byte` are the length of the prefix, in records and in bytes of the input. */
   constructor(
     public records = 0,
     public byte = 0,
   ) {}
 
-  /** Marks record `index` (from 0) as done. Call it once for each record, in any order. */
+  /**
+   * Marks record `index` (counted from 0) as finished. Call it once for each record, in any order.
+   */
   done(index: number, endByte: number): void {
     if (index !== this.records) {
       this.#doneEnds.set(index, endByte);

@@ -1,3 +1,6 @@
+// Formats entries for `kvctl export` as JSON lines, a JSON array or CSV, in a form that `kvctl
+// import` can read back.
+
 import { isUtf8 } from 'node:buffer';
 import { decodeText } from '../../../src/client/codec.js';
 import { formatVersion } from '../../../src/core/records/version.js';
@@ -10,19 +13,24 @@ import type { RecordFormat } from '../../input/record-reader.js';
 import { arrayWriter } from '../../output/json-array.js';
 
 export interface ExportWriter {
-  /** Throws if the format cannot represent the entry: an export is complete, or it fails. */
+  /**
+   * Returns the text for one entry. Throws if the format cannot represent it, so that an export is
+   * never silently incomplete.
+   */
   entry(entry: Entry<Uint8Array>): string;
-  /** The text after the last entry. */
+  /** Returns the text that follows the last entry. */
   end(): string;
 }
 
 export interface ExportPlan {
   readonly format: RecordFormat;
-  /** Write only values, which must be JSON, as those from `import --key` are. */
+  /** Whether to write only the values. They must be JSON, like those that `import --key` stores. */
   readonly valuesOnly: boolean;
-  /** Columns of CSV with `valuesOnly`. Undefined: the fields of the first record. */
+  /**
+   * The CSV columns if `valuesOnly` is set. If undefined, the fields of the first record are used.
+   */
   readonly columns: readonly string[] | undefined;
-  /** Separator of CSV cells, one of those that import detects. */
+  /** The CSV cell separator. It is one of those that `kvctl import` detects. */
   readonly separator: string;
 }
 
@@ -47,6 +55,7 @@ function valueText(entry: Entry<Uint8Array>): string {
   return compactJson(text);
 }
 
+/** Writes a CSV row with the key, value, version and expiry time of each entry. */
 function entryTable({ separator }: ExportPlan): ExportWriter {
   const names = csvRow(['key', 'value', 'version', 'expiresAt'], separator);
   let isFirst = true;
@@ -66,7 +75,10 @@ function entryTable({ separator }: ExportPlan): ExportWriter {
   };
 }
 
-/** Writes records as CSV rows. A field without a column would be lost, so it is refused. */
+/**
+ * Writes each value, which must be a JSON object, as a CSV row. A field without a column would be
+ * lost, so it is an error.
+ */
 function recordTable(plan: ExportPlan): ExportWriter {
   const { separator } = plan;
   let { columns } = plan;
@@ -90,13 +102,15 @@ function recordTable(plan: ExportPlan): ExportWriter {
           'Name all columns with --columns, or use --format jsonl.',
         );
       }
+      // Non-string fields are copied as they were written, because parsed numbers could lose
+      // digits.
       const written = memberTexts(compactJson(text));
       const cells = known.map((name) => {
         const value = Object.hasOwn(fields, name) ? fields[name] : undefined;
         if (value === undefined || value === null) return '';
         return typeof value === 'string' ? value : (written.get(name) as string);
       });
-      // Import and spreadsheets skip a row of blanks, unless it is in quotes.
+      // `kvctl import` and spreadsheets skip a row of blanks, unless its cells are quoted.
       const quoted = cells.every((cell) => cell.trim() === '');
       const before = isFirst ? csvRow(known, separator, ODD_NAME) : '';
       isFirst = false;
@@ -107,12 +121,12 @@ function recordTable(plan: ExportPlan): ExportWriter {
 }
 
 /**
- * Column names that need quotes, because import would misread the header without them. Another
- * separator, blanks around a name and an empty name each have a meaning there.
+ * Matches column names that need quotes, because `kvctl import` would otherwise misread the header.
+ * Another separator, surrounding blanks and an empty name each have a meaning there.
  */
 const ODD_NAME = /[;|\t]|^\s|\s$|^$/;
 
-/** Formats a row. Cells that need quotes get them, and so do cells that match `quoted`. */
+/** Formats a row. Cells that need quotes get them, and so do cells that match `alsoQuote`. */
 function csvRow(cells: readonly string[], separator: string, quoted = NEEDS_QUOTES): string {
   const texts = cells.map((cell) =>
     quoted.test(cell) || NEEDS_QUOTES.test(cell) || cell.includes(separator)

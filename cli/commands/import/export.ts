@@ -1,3 +1,6 @@
+// `kvctl export` scans the keys of a cluster, or of one prefix, and streams them to a file or
+// standard output as JSON or CSV.
+
 import type { Entry } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
 import { formatDuration, formatItems } from '../../output/format.js';
@@ -22,7 +25,7 @@ interface ExportOptions {
 }
 
 const SEPARATORS = [',', ';', '|', 'tab'];
-/** Text is collected to this length before it is written. */
+/** Output is buffered up to this length before it is written. */
 const PIECE_CHARACTERS = 64 * 1024;
 
 export function exportCommand(): KvCommand {
@@ -73,7 +76,7 @@ Examples:
       });
       const prefix = options.prefix ? keyArgument(options.prefix, options.keyHex) : undefined;
       await withKv(settings, async (kv) => {
-        // Connecting comes first, so that a wrong endpoint leaves the disk untouched.
+        // The file is opened after connecting, so that a wrong endpoint leaves the disk untouched.
         const output = file === undefined || file === '-' ? undefined : await OutputFile.open(file);
         using stopped = interruption('once');
         const { signal } = stopped;
@@ -94,7 +97,7 @@ Examples:
     });
 }
 
-/** Returns the number of keys. */
+/** Writes all entries, and returns their number. */
 async function writeAll(
   entries: AsyncIterable<Entry<Uint8Array>>,
   writer: ExportWriter,

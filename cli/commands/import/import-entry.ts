@@ -1,3 +1,6 @@
+// Converts one input record of `kvctl import` (a JSON object or CSV row) into the key, value and
+// expiry to store, or into the reason why the record is rejected.
+
 import { jsonToBytes } from '../../output/byte-text.js';
 import { fieldText } from '../../input/json-text.js';
 import { fieldOf, renderKey, type KeyTemplate } from './key-template.js';
@@ -13,15 +16,26 @@ import {
   type ImportedExpiry,
 } from './record-expiry.js';
 
+/** How records are converted, according to the command's options. */
 export interface ImportPlan {
-  /** Undefined: records are entries, `{"key": ..., "value": ...}`, as `export` writes them. */
+  /**
+   * The `--key` template. If undefined, records have the form that `kvctl export` writes: `{"key":
+   * ..., "value": ...}`.
+   */
   readonly key: KeyTemplate | undefined;
-  /** The field to store as the value. Undefined: the whole record, as JSON. */
+  /**
+   * The path of the field to store as the value. If undefined, `--key` stores the whole record as
+   * JSON.
+   */
   readonly valueField: readonly string[] | undefined;
-  /** Expiry of records that have none of their own. Undefined: they do not expire. */
+  /** The TTL of records that have no expiry of their own. If undefined, they do not expire. */
   readonly ttlMs: number | undefined;
-  /** The fields that options name for the expiry. The first one that a record has decides. */
+  /**
+   * The fields named by `--ttl-field` and `--expires-field`. The first one that a record has
+   * applies.
+   */
   readonly expiryFields?: readonly ExpiryField[];
+  /** How to treat keys that had a lease in etcd. */
   readonly leases?: LeasePlan | undefined;
 }
 
@@ -32,7 +46,10 @@ export type ImportEntry =
 const BYTES_RULE = 'text or {"base64": ...}';
 const BASE64_MARKS = new Map(Object.entries({ true: true, 1: true, false: false, 0: false }));
 
-/** Describes the plan in a resume point. Equal texts mean equal plans. */
+/**
+ * Describes the plan for the checkpoint file, so that a resumed import can check that it has the
+ * same options. Equal texts mean equal plans.
+ */
 export function planText(plan: ImportPlan): string {
   const { key, valueField, ttlMs, expiryFields = [], leases } = plan;
   const from = key === undefined ? 'entries' : `--key ${key.source}`;
@@ -41,19 +58,22 @@ export function planText(plan: ImportPlan): string {
   return `${from}${value}${fields}${ttlMs === undefined ? '' : ` --ttl ${ttlMs}ms`}${leasePlanText(leases)}`;
 }
 
-/** The fields that a CSV header must have, with dots in nested names. */
+/** Returns the fields that a CSV header must have, with dots in nested names. */
 export function neededFields({ key, valueField, expiryFields = [] }: ImportPlan): string[] {
   const parts = key === undefined ? [['key'], ['value']] : [...key.fields];
   if (valueField !== undefined) parts.push(valueField);
   return [...parts, ...expiryFields.map(({ path }) => path)].map((path) => path.join('.'));
 }
 
-/** The fields that the plan reads, if a record has them. */
+/** Returns the fields that the plan reads if a record has them. */
 export function usedFields(plan: ImportPlan): string[] {
   return [...neededFields(plan), ...ownExpiryFields(plan).map(({ path }) => path.join('.'))];
 }
 
-/** Whether the field `base64` says that the field `value` is encoded. Undefined: it says neither. */
+/**
+ * Returns whether the record's `base64` field marks its `value` field as encoded. Returns undefined
+ * if there is no valid mark, or if the plan does not store the `value` field.
+ */
 export function base64Mark({ key, valueField }: ImportPlan, record: unknown): boolean | undefined {
   if (key !== undefined && (valueField?.length !== 1 || valueField[0] !== 'value'))
     return undefined;
@@ -62,7 +82,10 @@ export function base64Mark({ key, valueField }: ImportPlan, record: unknown): bo
   return BASE64_MARKS.get(`${mark as string | number | boolean}`.toLowerCase());
 }
 
-/** The key and value of a record, or why it is rejected. The SDK checks their sizes later. */
+/**
+ * Returns the key, value and expiry of a record, or the reason why it is rejected. The SDK checks
+ * the sizes later.
+ */
 export function entryOf(plan: ImportPlan, record: InputRecord): ImportEntry {
   if ('problem' in record) return { ok: false, reason: record.problem, text: record.text };
   const reject = (reason: string): ImportEntry => ({ ok: false, reason, text: record.json });
@@ -74,7 +97,8 @@ export function entryOf(plan: ImportPlan, record: InputRecord): ImportEntry {
   return typeof expiry === 'string' ? reject(expiry) : { ok: true, key, value, expiry };
 }
 
-// The functions below return a part of an entry, or as a string why the record is rejected.
+// The functions below return one component of an entry, or a string with the reason why the record
+// is rejected.
 
 type Parsed = Extract<InputRecord, { json: string }>;
 
@@ -103,7 +127,7 @@ function valueIn(plan: ImportPlan, { value: record, json }: Parsed): Uint8Array 
   return jsonToBytes(text) ?? 'its value holds half a surrogate pair';
 }
 
-/** Some encoders break lines, and some leave the padding out. */
+/** Tolerates line breaks and missing padding, which some encoders produce. */
 function decoded(text: string): Uint8Array | string {
   const digits = text.replaceAll(/\s/g, '');
   const base64 = digits.padEnd(4 * Math.ceil(digits.length / 4), '=');
@@ -125,7 +149,10 @@ function expiryOf(
   return plan.ttlMs === undefined ? undefined : { ttlMs: plan.ttlMs };
 }
 
-/** With `--key`, records are the user's data, in which these names may mean anything. */
+/**
+ * Returns the expiry fields that are read without an option. There are none with `--key`, because
+ * records are then the user's own data, in which those names could mean anything.
+ */
 function ownExpiryFields({ key }: ImportPlan): readonly ExpiryField[] {
   return key === undefined ? OWN_EXPIRY_FIELDS : [];
 }

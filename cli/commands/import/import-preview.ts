@@ -4,7 +4,10 @@ import type { Kv } from '../../../src/index.js';
 import type { Preview } from '../../output/preview.js';
 import type { PutTarget } from './import-pump.js';
 
-/** Takes the puts of `--dry-run`. It refuses what the cluster would, and lists the others. */
+/**
+ * Creates the stand-in for the cluster to which `kvctl import --dry-run` sends its puts. It rejects
+ * the puts that the cluster would reject, and lists the others in `preview`.
+ */
 export function previewTarget(kv: Kv<Uint8Array>, preview: Preview): PutTarget {
   const { clockOffsetMs } = kv.cluster();
   return {

@@ -1,3 +1,7 @@
+// The bookkeeping of `kvctl import`: counts of stored and rejected records, the file of rejected
+// records, and the resume point. The resume point is a checkpoint file from which an interrupted
+// import continues.
+
 import { closeSync, openSync, rmSync, writeSync } from 'node:fs';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { AcknowledgedPrefix } from './acknowledged-prefix.js';
@@ -7,16 +11,20 @@ import { readResumePoint, writeResumePoint, type InputIdentity } from './resume-
 
 export interface ImportProgressOptions {
   readonly input: InputIdentity;
+  /** Describes the import's options. A resume point is valid only for the same text. */
   readonly plan: string;
-  /** Undefined: no progress is saved, so an interrupted import starts from the beginning. */
+  /**
+   * The file of the resume point. If undefined, an interrupted import starts from the beginning.
+   */
   readonly resumeFile: string | undefined;
   readonly rejectsFile: string | undefined;
+  /** Whether to ignore an existing resume point. */
   readonly isRestart: boolean;
-  /** The resume point is read, but no file is changed. */
+  /** In a dry run, the resume point is read, but no file is changed. */
   readonly isDryRun?: boolean;
 }
 
-/** What is kept of a record until it is stored or rejected. */
+/** What is remembered about a record until it is stored or rejected. */
 export interface PendingRecord {
   readonly line: number;
   readonly endByte: number;
@@ -24,13 +32,16 @@ export interface PendingRecord {
 }
 
 interface Rejection {
-  /** The number of the record in the input, from 0. */
+  /** The position of the record in the input, counted from 0. */
   readonly index: number;
   readonly line: number;
   readonly reason: string;
 }
 
-/** Names each record by its line. If records share lines, as in an array, also by its number. */
+/**
+ * Formats a message for each rejection. It identifies the record by its line, and also by its
+ * number if records share lines, as in a JSON array.
+ */
 export function rejectionLines(rejections: readonly Rejection[]): string[] {
   const sharesLines = rejections.some(({ index, line }) => index >= line);
   return rejections.map(
@@ -49,24 +60,30 @@ export class ImportProgress {
   readonly resumedAfter: number;
   readonly duplicates = new DuplicateKeys();
   readonly firstRejections: Rejection[] = [];
-  /** Records that this run has stored, and those that had expired before. */
+  /** The number of records that this run has stored. */
   stored = 0;
+  /** The number of records that this run has left out because they had already expired. */
   expired = 0;
-  /** Records that this run has left out because of the options for leased keys. */
+  /**
+   * The number of records that this run has left out because of `--skip-leased` or `--only-leased`.
+   */
   skipped = 0;
-  /** Records that had a lease in etcd, also those that earlier runs have finished. */
+  /**
+   * The number of records that had a lease in etcd, including those that earlier runs have
+   * finished.
+   */
   leased = 0;
-  /** Records rejected by this run and those that it continues. */
+  /** The number of records rejected by this run and by the runs that it resumes. */
   rejected: number;
-  /** Whether the last {@link save} succeeded, and its resume point is still there. */
+  /** Whether the last {@link save} succeeded, and its resume point still exists. */
   isSaved = false;
   /**
-   * Rejected records that may lie beyond the resume point. The next run will reject them again, so
-   * the resume point must not count them.
+   * The indexes of rejected records that may lie beyond the resume point. The next run will reject
+   * them again, so the resume point must not count them.
    */
   readonly #rejectedAhead = new Set<number>();
 
-  /** Throws if the resume point does not fit this import, or if a file cannot be written. */
+  /** Throws if the resume point does not match this import, or if a file cannot be written. */
   constructor(options: ImportProgressOptions) {
     const { resumeFile, rejectsFile, input, plan, isRestart, isDryRun } = options;
     this.options = isDryRun ? { ...options, resumeFile: undefined } : options;
@@ -81,11 +98,12 @@ export class ImportProgress {
         : openSync(rejectsFile, point === undefined ? 'w' : 'a', PRIVATE);
   }
 
-  /** Length of the prefix of records that are all finished, by this run or earlier ones. */
+  /** The number of records before the first unfinished one, including those of earlier runs. */
   get records(): number {
     return this.#prefix.records;
   }
 
+  /** The offset in the input at which those records end. */
   get byte(): number {
     return this.#prefix.byte;
   }
@@ -155,22 +173,24 @@ export class ImportProgress {
 const REJECTIONS_SHOWN = 10;
 
 /**
- * Counts keys that occur more than once. It keeps only 53-bit hashes. So among a million different
- * keys, it reports a false duplicate in one of ten thousand imports.
+ * Counts keys that occur more than once. It stores only 53-bit hashes, so with a million distinct
+ * keys it reports a false duplicate in one of ten thousand imports.
  */
 export class DuplicateKeys {
   readonly #hashes = new Set<number>();
   count = 0;
+  /** The first few duplicates, as examples for the user. */
   readonly first: { readonly line: number; readonly key: string }[] = [];
 
   constructor(private readonly capacity = 2_000_000) {}
 
-  /** True if not all keys could be remembered. Then there may be more duplicates. */
+  /** Whether the capacity is exhausted, in which case there may be more duplicates than `count`. */
   get isFull(): boolean {
     return this.#hashes.size >= this.capacity;
   }
 
   see(key: Uint8Array, line: number): void {
+    // Combines 32 and 21 bits into the 53 bits that a number holds exactly.
     const hash = hash32(key) * 0x20_0000 + (hash32(key, 1) >>> 11);
     if (this.#hashes.has(hash)) {
       this.count++;

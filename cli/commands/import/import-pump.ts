@@ -1,3 +1,6 @@
+// The write side of `kvctl import`: sends puts to the cluster with bounded concurrency, and retries
+// them.
+
 import { setMaxListeners } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { latin1Of } from '../../../src/core/bytes.js';
@@ -5,10 +8,10 @@ import { KvError } from '../../../src/core/errors.js';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
 import type { ImportedExpiry } from './record-expiry.js';
 
-/** What a put resolves to if its target has left the key as it is. */
+/** What a put resolves to if its target has left the key unchanged. */
 export const SKIPPED = Symbol('skipped');
 
-/** The cluster, or what stands for it in a dry run. */
+/** The cluster, or a stand-in for it, as in a dry run. */
 export interface PutTarget {
   put(key: Uint8Array, value: Uint8Array, expiry?: ImportedExpiry): Promise<unknown>;
 }
@@ -17,28 +20,37 @@ export interface PumpOptions {
   readonly concurrency: number;
   /** How long a record is retried before the import stops. */
   readonly giveUpMs: number;
+  /**
+   * Is called when the put of record number `index` has succeeded, or resolved to {@link SKIPPED}.
+   */
   onDone(index: number, isSkipped: boolean): void;
-  /** A record was refused because of its content, such as a value that is too long. */
+  /**
+   * Is called when a record is rejected because of its content, such as a value that is too long.
+   */
   onRejected(index: number, error: KvError): void;
-  /** A record had expired before it was stored. */
+  /** Is called when a record has expired before it could be stored. */
   onExpired(index: number): void;
-  /** Puts have begun to fail, or succeed again (undefined). */
+  /**
+   * Is called with the error when puts begin to fail, and with undefined when they succeed again.
+   */
   onTrouble(error: KvError | undefined): void;
-  /** The import stops because of `error`. Called once. The next call of the pump throws `error`. */
+  /**
+   * Is called once, when `error` stops the import. The next `offer` or `drain` throws that error.
+   */
   onFailure(error: unknown, index: number): void;
 }
 
-/** Bounds the values of all puts in flight, and so memory. */
+/** Bounds the total size of the values in flight, and thereby memory use. */
 const MAX_BYTES_UNDER_WAY = 32 * 1024 * 1024;
 const FIRST_PAUSE_MS = 100;
 const LONGEST_PAUSE_MS = 2_000;
 
 /**
- * Runs many puts at the same time, and retries each until it is acknowledged.
+ * Runs many puts concurrently, and retries each until it is acknowledged.
  *
- * Of two records with the same key, the later one must win. But a retry gets a new version, so a
- * retry of the earlier record could win over the later one. That is why two puts of the same key
- * are never in flight together.
+ * If two records have the same key, the later one must win. But a retry gets a new version, so a
+ * retry of the earlier record could overwrite the later one. Two puts of the same key are therefore
+ * never in flight together.
  */
 export class ImportPump {
   readonly #keys = new Set<string>();
@@ -57,8 +69,9 @@ export class ImportPump {
   }
 
   /**
-   * Starts a put, and returns undefined. If there is no room for it yet, returns a promise instead:
-   * offer the record again once that resolves. Throws the error that has stopped the import.
+   * Starts a put and returns undefined. If the put cannot start yet, it returns a promise instead,
+   * and the caller must offer the record again once that resolves. Throws the error that has
+   * stopped the import, if any.
    */
   offer(
     index: number,
@@ -84,7 +97,7 @@ export class ImportPump {
     return undefined;
   }
 
-  /** Resolves when the next put ends. A put must be in flight, and only one caller may wait. */
+  /** Resolves when the next put finishes. A put must be in flight, and only one caller may wait. */
   ended(): Promise<void> {
     return new Promise((resolve) => {
       this.#wake = resolve;
@@ -97,7 +110,7 @@ export class ImportPump {
     if (this.#failure !== undefined) throw this.#failure;
   }
 
-  /** Stops retries and new puts. Puts in flight still get their answers. */
+  /** Stops retries and new puts. Puts in flight still wait for their responses. */
   stop(): void {
     this.#stop.abort();
   }
@@ -153,8 +166,9 @@ export class ImportPump {
 }
 
 /**
- * Whether a record was refused because it had expired. The other reason is an expiry more than ten
- * years away. Both are so far apart that our clock need not agree with that of the SDK.
+ * Returns whether a record was rejected because it had expired. The only other reason to reject an
+ * expiry time is that it is over ten years away. The two cases are so far apart that this clock
+ * need not agree with the SDK's.
  */
 function hadExpired(error: KvError, expiry: ImportedExpiry | undefined): boolean {
   if (expiry === undefined || !('expiresAtMs' in expiry)) return false;
@@ -162,7 +176,7 @@ function hadExpired(error: KvError, expiry: ImportedExpiry | undefined): boolean
   return isPast && error.field === 'expiresAtMs';
 }
 
-/** Whether the record itself was refused, so that others may still succeed. */
+/** Returns whether the record itself was rejected, so that other records may still succeed. */
 function isAboutTheRecord({ field }: KvError): boolean {
   return field === 'key' || field === 'value' || field === 'expiresAtMs';
 }

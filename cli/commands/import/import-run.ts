@@ -1,3 +1,7 @@
+// The main loop of `kvctl import`. It reads records, converts them to puts and passes those to an
+// `ImportPump`, which sends them concurrently. It periodically saves the resume point, a checkpoint
+// from which an interrupted import continues.
+
 import { formatCount } from '../../output/format.js';
 import { BrokenInput, IMPORTING_AGAIN } from '../../input/broken-input.js';
 import { refusal, type CommandFailure } from '../../output/failure.js';
@@ -20,14 +24,14 @@ export interface ImportSettings extends Pick<PumpOptions, 'concurrency' | 'giveU
 const SAVE_EVERY_MS = 2_000;
 const PROGRESS_EVERY_MS = 200;
 /**
- * How far the import may run ahead of the first unfinished record. This bounds memory, and how many
- * records are stored again after an interruption.
+ * How many records the import may run ahead of the first unfinished one. This bounds memory use,
+ * and the number of records that are stored again after an interruption.
  */
 const LONGEST_LEAD = 16_384;
 
 /**
- * Stores the records of `input`, from the resume point on. If an error or a signal stops it, it
- * first waits for the puts in flight and saves the resume point. Then it throws.
+ * Stores the records of `input`, starting at the resume point. If an error or a signal stops the
+ * import, it waits for the puts in flight and saves the resume point before it throws.
  */
 export async function runImport(
   kv: PutTarget,
@@ -53,7 +57,7 @@ export async function runImport(
     onFailure: (_error, index) => {
       if (!signal.aborted)
         tell(`Stopping, because record ${formatCount(index + 1)} could not be stored.`);
-      // The loop that reads the input may be waiting for more, so the input is closed.
+      // Close the input, because the loop that reads it may be waiting for more data.
       input.chunks.destroy();
     },
   });
@@ -69,7 +73,7 @@ export async function runImport(
     try {
       importProgress.save();
     } catch (error) {
-      // The import can go on. But after an interruption it would start from the beginning.
+      // The import can continue, but after an interruption it would start from the beginning.
       const warning = 'warning: the progress cannot be saved, and an interruption would lose it';
       if (!isWarned) tell(`${warning}: ${(error as Error).message}`);
       isWarned = true;
@@ -91,7 +95,8 @@ export async function runImport(
     await pump.drain();
     importProgress.finish();
   } catch (error) {
-    // The records before a fault in the input are valid, so their puts are retried as usual.
+    // The records before a malformed part of the input are valid, so their puts are retried as
+    // usual.
     if (!(error instanceof BrokenInput)) pump.stop();
     const failure = await pump.drain().catch((putFailure: unknown) => putFailure);
     // Once the input is corrected it is a different file, for which no resume point is valid.
@@ -107,9 +112,9 @@ export async function runImport(
 }
 
 /**
- * Reads a file up to the first records with the fields that options name for the expiry, so that a
- * wrong name is refused before anything is stored. A pipe cannot be read twice: there, the error
- * comes at the end of the import.
+ * Reads ahead in a file until it has seen the fields that `--ttl-field` and `--expires-field` name,
+ * so that a misspelled name fails before anything is stored. A pipe cannot be read twice, so there
+ * the error comes at the end of the import.
  */
 export async function checkExpiryFields(
   { path, stats }: Input,
@@ -133,6 +138,7 @@ export async function checkExpiryFields(
   if (hasRecords) unused.end();
 }
 
+/** Passes each record to the pump, except for those that earlier runs have finished. */
 async function pumpRecords(
   batches: RecordBatches,
   pump: ImportPump,
@@ -151,7 +157,7 @@ async function pumpRecords(
       if ('value' in record)
         for (const text of unused.see(record.value)) warn(`${text}. ${IMPORTING_AGAIN}`);
       if (index < resumedAfter) {
-        // An earlier release may have split the same file into other records.
+        // An earlier release may have split the same file into different records.
         if (++index === resumedAfter && endByte !== resumedByte) throw doesNotFit(resumedAfter);
         continue;
       }

@@ -1,3 +1,7 @@
+// `kvctl import` stores records from JSON, CSV or a dump of etcd or Consul. This file handles
+// options and reports; import-run.ts does the work. Progress is saved in a checkpoint file, the
+// resume point, so that an interrupted import can continue.
+
 import { InvalidArgumentError } from 'commander';
 import { BrokenInput, IMPORTING_AGAIN } from '../../input/broken-input.js';
 import { printable } from '../../output/byte-text.js';
@@ -27,6 +31,7 @@ interface ImportOptions extends LeaseOptions {
   readonly encoding?: string;
   readonly separator?: string;
   readonly concurrency: number;
+  /** How long to keep retrying a record, in milliseconds. */
   readonly giveUp: number;
   readonly ttlField?: ExpiryField;
   readonly expiresField?: ExpiryField;
@@ -161,6 +166,7 @@ Examples:
     });
 }
 
+/** Validates the options, and builds the plan for converting records to keys and values. */
 function planOf(options: ImportOptions): ImportPlan {
   const { key, value, from, ttl, ttlField, expiresField } = options;
   const expiryFields = [ttlField, expiresField].filter((field) => field !== undefined);
@@ -180,7 +186,10 @@ function planOf(options: ImportOptions): ImportPlan {
   };
 }
 
-/** Whether the input is the dump of a store, in which a key without an expiry is meant to stay. */
+/**
+ * Returns whether the input looks like the dump of a store, in which a key without an expiry is
+ * meant to be permanent.
+ */
 function isDump({ key, value, ttlField, expiresField }: ImportOptions): boolean {
   return key === undefined || value === 'value' || (ttlField ?? expiresField) !== undefined;
 }
@@ -194,7 +203,7 @@ function ttlWarning({ from, leaseTtl }: ImportOptions): string {
   return `--ttl covers all keys that get no other expiry, so permanent keys will expire too.${instead} To undo it, import again without --ttl. ${IMPORTING_AGAIN}`;
 }
 
-/** Says what an import has done before this error stopped it. */
+/** Tells the user how far the import got before this error stopped it. */
 function noteHowFar(
   progress: ImportProgress,
   resumeFile: string | undefined,
@@ -216,9 +225,9 @@ function noteHowFar(
 }
 
 /**
- * The options that change how the input is read. They are part of a resume point, so that an import
- * continues only with the same ones. Without any the text is empty, as in resume files of earlier
- * releases.
+ * Describes the options that change how the input is read. The text is part of the resume point, so
+ * that an import resumes only with the same options. Without any it is empty, as in the resume
+ * files of earlier releases.
  */
 function readingText({ encoding, separator, from }: ImportOptions): string {
   return Object.entries({ encoding, separator, from })
@@ -232,7 +241,10 @@ function separatorArgument(text: string): string {
   throw new InvalidArgumentError('It must be one character, or "tab".');
 }
 
-/** Documented in cli/README.md. `rejected` includes the runs that this one continues. */
+/**
+ * Prints the final report, which is documented in cli/README.md. `rejected` includes the runs that
+ * this one resumes.
+ */
 function printReport(format: Format, progress: ImportProgress, durationMs: number): Promise<void> {
   const { stored, rejected, expired, skipped, duplicates, resumedAfter } = progress;
   const view = {

@@ -1,15 +1,19 @@
+// Parses the template of `kvctl import --key`, and builds each record's key by filling in the
+// record's fields.
+
 import { usageError } from '../../output/failure.js';
 import { atPath, fieldText, mayLoseDigits, numberText } from '../../input/json-text.js';
 
 /**
- * A parsed template such as `city/{country}/{name}`. Texts and fields alternate, and a text comes
- * first and last.
+ * A parsed template such as `city/{country}/{name}`. Literal texts and fields alternate, starting
+ * and ending with a text, which may be empty.
  */
 export interface KeyTemplate {
   readonly source: string;
   readonly texts: readonly string[];
   /** Each field is a path of names: `{place.name}` is the field `name` of the field `place`. */
   readonly fields: readonly (readonly string[])[];
+  /** Warns, once per field, that an empty field went into `key`. */
   onEmptyField(field: string, key: string): void;
 }
 
@@ -54,8 +58,9 @@ export function parseKeyTemplate(source: string, warn?: (line: string) => void):
 }
 
 /**
- * The key of a record, or why it has none: a field is missing, null, an object or an array. `json`
- * is the text of the record, for digits of long numbers that JSON.parse has lost.
+ * Returns the key of a record, or the reason why it has none: a field is missing, null, an object
+ * or an array. `json` is the record's source text, which supplies the digits of long numbers that
+ * JSON.parse has lost.
  */
 export function renderKey(template: KeyTemplate, record: unknown, json: string): RenderedKey {
   let key = template.texts[0] as string;

@@ -1,3 +1,7 @@
+// Handles the keys that had a lease in etcd, for `kvctl import --from etcd`. An etcd dump shows
+// that a key had a lease, but not the lease's TTL, so the user chooses whether to skip such keys or
+// give them a TTL.
+
 import type { Kv } from '../../../src/index.js';
 import { usageError } from '../../output/failure.js';
 import { formatItems } from '../../output/format.js';
@@ -5,10 +9,13 @@ import type { Preview } from '../../output/preview.js';
 import type { ForeignStore } from '../../input/foreign-export.js';
 import { SKIPPED, type PutTarget } from './import-pump.js';
 
-/** What an import does with the keys that had a lease in etcd. An export has no lease's TTL. */
+/** How an import treats leased keys: it skips them, or stores them with a TTL. */
 export type LeasePlan =
   | { readonly kind: 'skip' }
-  /** `expire-only` changes no value, and no other key. It follows an import without a plan. */
+  /**
+   * `expire-only` (`--only-leased`) adds the TTL after an earlier import that had no lease options.
+   * It changes no value, and no other key.
+   */
   | { readonly kind: 'expire' | 'expire-only'; readonly ttlMs: number };
 
 export interface LeaseOptions {
@@ -19,7 +26,9 @@ export interface LeaseOptions {
   readonly onlyLeased?: true;
 }
 
-/** Undefined: leased keys are imported like the others. Throws if the options contradict. */
+/**
+ * Returns undefined if leased keys are imported like all others. Throws if the options conflict.
+ */
 export function leasePlanOf(options: LeaseOptions): LeasePlan | undefined {
   const { from, ttl, leaseTtl, skipLeased, onlyLeased } = options;
   if (onlyLeased && (leaseTtl === undefined || ttl !== undefined))
@@ -32,20 +41,24 @@ export function leasePlanOf(options: LeaseOptions): LeasePlan | undefined {
   return { kind: onlyLeased ? 'expire-only' : 'expire', ttlMs: leaseTtl };
 }
 
-/** The options of the plan, for a resume point. */
+/** Formats the plan as options, for the checkpoint file of a resumable import. */
 export function leasePlanText(plan: LeasePlan | undefined): string {
   if (plan === undefined) return '';
   if (plan.kind === 'skip') return ' --skip-leased';
   return ` --lease-ttl ${plan.ttlMs}ms${plan.kind === 'expire-only' ? ' --only-leased' : ''}`;
 }
 
+/**
+ * Returns whether a record is left out: `skip` omits leased keys, and `expire-only` omits all
+ * others.
+ */
 export function isSkipped(plan: LeasePlan | undefined, isLeased: boolean): boolean {
   return plan?.kind === (isLeased ? 'skip' : 'expire-only');
 }
 
 /**
- * Says how to expire the leased keys. After a real import the keys exist, and applications may
- * have written since, so neither skipping them nor importing all keys again is right.
+ * Explains how to make the leased keys expire. After a real import the keys exist, and applications
+ * may have changed them, so neither skipping them nor importing all keys again is right.
  */
 export function leaseWarning(leasedKeys: number, isDryRun: boolean): string {
   const keys = `warning: ${formatItems(leasedKeys, 'key')} had a lease in etcd, and will not expire here.`;
@@ -56,7 +69,10 @@ export function leaseWarning(leasedKeys: number, isDryRun: boolean): string {
     : `${keys} To expire only those, repeat the command with --lease-ttl 10m --only-leased, which leaves alone all other keys, and those that have changed since. For a first import, give ${firstImport}.`;
 }
 
-/** Takes the puts of `--only-leased`: it adds the TTL to a key that is still as it was imported. */
+/**
+ * Creates the target for the puts of `--only-leased`. It adds the TTL to a key only if the key is
+ * unchanged since it was imported.
+ */
 export function expiringTarget(kv: Kv<Uint8Array>, preview: Preview | undefined): PutTarget {
   return {
     async put(key, value, expiry) {

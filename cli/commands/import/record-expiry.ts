@@ -1,3 +1,6 @@
+// Reads the expiry of a record for `kvctl import`, from a field that holds either a TTL or a point
+// in time. Ambiguous values are rejected, with advice on which option to use.
+
 import { InvalidArgumentError } from 'commander';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
 import { MAX_WALL_MS } from '../../../src/core/records/version.js';
@@ -12,7 +15,7 @@ type Unit = keyof typeof UNIT_MS;
 
 /** A field that says when a record expires. */
 export interface ExpiryField {
-  /** `ttl`: a duration. `expires`: a time. Each is named as its option is. */
+  /** `ttl` is a duration (`--ttl-field`), and `expires` is a point in time (`--expires-field`). */
   readonly kind: 'ttl' | 'expires';
   readonly path: readonly string[];
   /** The unit of numbers. Without one, the field must be text: `30s`, or a time in ISO 8601. */
@@ -22,7 +25,10 @@ export interface ExpiryField {
 export const EXPIRES_AT: ExpiryField = { kind: 'expires', path: ['expiresAt'], unit: undefined };
 export const TTL: ExpiryField = { kind: 'ttl', path: ['ttl'], unit: undefined };
 
-/** The names of `export`, `batch` and the SDK, which need no option. The first in this list decides. */
+/**
+ * The field names that `export`, `batch` and the SDK use, which need no option. The first one that
+ * a record has applies.
+ */
 export const OWN_EXPIRY_FIELDS: readonly ExpiryField[] = [
   EXPIRES_AT,
   TTL,
@@ -30,10 +36,12 @@ export const OWN_EXPIRY_FIELDS: readonly ExpiryField[] = [
   { kind: 'ttl', path: ['ttlMs'], unit: 'ms' },
 ];
 
-/** The pump skips a record with this expiry, and counts it. */
+/**
+ * An expiry in the distant past. The import counts such a record as expired, and does not store it.
+ */
 const LONG_AGO = { expiresAtMs: 1 };
 
-/** For `argParser`: `FIELD` or `FIELD:UNIT`. */
+/** Returns a commander argument parser for `FIELD` or `FIELD:UNIT`. */
 export function expiryFieldArgument(kind: ExpiryField['kind']) {
   return (text: string, earlier?: ExpiryField): ExpiryField => {
     if (earlier !== undefined) throw new InvalidArgumentError('It may be given only once.');
@@ -43,13 +51,16 @@ export function expiryFieldArgument(kind: ExpiryField['kind']) {
   };
 }
 
-/** The option that names this field. */
+/** Formats the command-line option that selects this field. */
 export function optionOf({ kind, path, unit }: ExpiryField): string {
   const argument = path.join('.') + (unit === undefined ? '' : `:${unit}`);
   return `--${kind}-field ${/^[\w.:-]+$/.test(argument) ? argument : `'${argument}'`}`;
 }
 
-/** The option that would probably read this value. Only the user can know, so it is just advice. */
+/**
+ * Guesses the option that would read this value correctly. Only the user can know, so the result is
+ * just advice.
+ */
 export function likelyOption(path: readonly string[], value: unknown): string {
   const number = numberIn(value);
   if (number === undefined) {
@@ -57,6 +68,8 @@ export function likelyOption(path: readonly string[], value: unknown): string {
     return optionOf({ kind, path, unit: undefined });
   }
   const name = path.at(-1) as string;
+  // A current Unix time is above 1e9 and below 1e11 in seconds, and above 1e12 in milliseconds.
+  // Redis's PTTL and PEXPIRE count milliseconds.
   const isMs = /(?:ms|millis)$|^p(?:ttl|expire)/i.test(name) || number >= 1e11;
   const isTime = /at(?:_?ms)?$/i.test(name) || number >= (isMs ? 1e12 : 1e9);
   const option = optionOf({ kind: isTime ? 'expires' : 'ttl', path, unit: isMs ? 'ms' : 's' });
@@ -68,7 +81,10 @@ export function isGiven(value: unknown): boolean {
   return value !== undefined && value !== null && value !== '';
 }
 
-/** The expiry in one field of a record, or as text why it is invalid. Undefined: it has none. */
+/**
+ * Returns the expiry in one field of a record, or a string that says why it is invalid. Returns
+ * undefined if the field is absent or -1, which means no expiry.
+ */
 export function expiryIn(record: unknown, field: ExpiryField): ImportedExpiry | string | undefined {
   const value = fieldOf(record, field.path);
   if (!isGiven(value)) return undefined;
@@ -86,7 +102,7 @@ export function expiryIn(record: unknown, field: ExpiryField): ImportedExpiry | 
     if (ms <= MAX_TTL_MS) return ms > 0 ? { ttlMs: ms } : LONG_AGO;
     return `has a ${name} of more than ten years; is it a time, or in another unit?`;
   }
-  // Every present time in seconds is in January 1970 if it is read as milliseconds.
+  // Any current Unix time in seconds falls in early 1970 if it is read as milliseconds.
   if (ms >= 1e9 && ms < 1e10) return `has in ${name} a time in 1970; is it in another unit?`;
   if (ms > MAX_WALL_MS)
     return `has in ${name} a time thousands of years away: give ${likelyOption(path, value)}`;
@@ -110,7 +126,7 @@ function expiryInText(
     : { expiresAtMs };
 }
 
-/** A number, also as text, which is all that CSV has. */
+/** Also accepts a number written as text, because CSV has only text. */
 function numberIn(value: unknown): number | undefined {
   if (typeof value === 'number') return value;
   return typeof value === 'string' && /^\s*-?\d+(?:\.\d+)?\s*$/.test(value)
@@ -120,7 +136,7 @@ function numberIn(value: unknown): number | undefined {
 
 const ISO_TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(?::\d\d(?:\.\d{1,9})?)?(?:Z|[+-]\d\d:\d\d)$/;
 
-/** Undefined for an invalid time. Date.parse alone would take 30 February for 2 March. */
+/** Returns undefined for an invalid time. Date.parse alone would accept February 30 as March 2. */
 function parseIsoTime(text: string): number | undefined {
   const day = ISO_TIME.exec(text)?.[1];
   const timeMs = day === undefined ? Number.NaN : Date.parse(text);

@@ -1,3 +1,6 @@
+// Reads and writes the resume point of `kvctl import`: a checkpoint file that records how much of
+// the input is finished, so that an interrupted import can continue from there.
+
 import { renameSync, writeFileSync, type Stats } from 'node:fs';
 import * as v from 'valibot';
 import { refusal, type CommandFailure } from '../../output/failure.js';
@@ -7,14 +10,17 @@ import { IMPORTING_AGAIN } from '../../input/broken-input.js';
 const count = v.pipe(v.number(), v.integer(), v.minValue(0));
 const schema = v.strictObject({
   format: v.literal(1),
-  /** Tells whether the input is still the same file. For standard input, size and time are 0. */
+  /**
+   * Shows whether the input is still the same file. For standard input, the size and time are 0.
+   */
   input: v.object({ path: v.string(), bytes: v.number(), modifiedMs: v.number() }),
-  /** The options that decide keys and values. All runs of one import must use the same ones. */
+  /** The options that determine keys and values. All runs of one import must use the same ones. */
   plan: v.string(),
-  /** How many records, from the first of the input on, are stored or rejected. */
+  /** How many records at the start of the input are finished, whether stored or rejected. */
   records: count,
-  /** Offset of the end of these records in the input. */
+  /** The offset in the input at which those records end. */
   byte: count,
+  /** How many of those records were rejected. */
   rejected: count,
 });
 
@@ -26,7 +32,10 @@ export function identityOf(path: string, stats: Stats | undefined): InputIdentit
   return { path, bytes: stats?.size ?? 0, modifiedMs: Math.floor(stats?.mtimeMs ?? 0) };
 }
 
-/** Undefined if there is no such file. Throws if it is damaged, or of another input or plan. */
+/**
+ * Returns undefined if the file does not exist. Throws if it is damaged, or belongs to another
+ * input or plan.
+ */
 export function readResumePoint(
   file: string,
   input: InputIdentity,

@@ -5,23 +5,29 @@ import { base64Mark, usedFields, type ImportPlan } from './import-entry.js';
 import { fieldOf } from './key-template.js';
 import { isGiven, likelyOption, optionOf, type ExpiryField } from './record-expiry.js';
 
-/** Records whose field names are data would otherwise fill the memory and the terminal. */
+/**
+ * These limits keep records whose field names are data from flooding the terminal and the memory.
+ */
 const MOST_NAMED = 100;
 const MOST_REMEMBERED = 10_000;
 const EXPIRY_WORD = /^(?:p?ttl\w*|p?expir\w*|exp|lifetime|until)$/;
 
 type Fields = Readonly<Record<string, unknown>>;
 
-/** Names each field that an import leaves out, once, with the option that would use it. */
+/**
+ * Warns about the fields of input records that `kvctl import` ignores. It reports each field once,
+ * with the option that would use it. It also detects if `--ttl-field` or `--expires-field` names a
+ * field that no record has.
+ */
 export class UnusedFields {
   readonly #used: readonly string[];
-  /** Fields that are used, or were named already. */
+  /** The fields that are used, or have been examined already. */
   readonly #known: Set<string>;
-  /** Fields of which only a part is used. */
+  /** The fields of which only nested fields are used. */
   readonly #parents: ReadonlySet<string>;
-  /** The fields that options name for the expiry, until a record has them. */
+  /** The expiry fields that options name, but that no record has had so far. */
   readonly #unseen: Set<ExpiryField>;
-  /** The whole record is stored, so only an expiry can be lost. */
+  /** Whether the whole record is stored, so that only an expiry can be lost. */
   readonly #isWhole: boolean;
   #named = 0;
   #hasUnusedExpiry = false;
@@ -38,7 +44,7 @@ export class UnusedFields {
     this.#isWhole = plan.key !== undefined && plan.valueField === undefined;
   }
 
-  /** The warnings about fields that no earlier record had. Usually there are none. */
+  /** Returns warnings about fields that no earlier record had. Usually there are none. */
   see(record: unknown): string[] {
     for (const field of this.#unseen)
       if (fieldOf(record, field.path) !== undefined) this.#unseen.delete(field);
@@ -62,15 +68,15 @@ export class UnusedFields {
     return warnings.map(printable);
   }
 
-  /** Whether each field that an option names for the expiry was in some record. */
+  /** Whether every expiry field that an option names has appeared in some record. */
   get hasSeenExpiryFields(): boolean {
     return this.#unseen.size === 0;
   }
 
   /**
-   * The warnings after the last record. A misspelt expiry field would make records stay for ever,
-   * so a field that no record has throws {@link BrokenInput}. It is only a warning if the other
-   * option has found its field, and no unused field looks like an expiry.
+   * Returns the warnings that are due after the last record. A misspelled expiry field would make
+   * records permanent, so a field that no record has throws {@link BrokenInput}. It is only a
+   * warning if the other expiry option found its field, and no unused field looks like an expiry.
    */
   end(): string[] {
     const lines = [...this.#unseen].map((field) => `${optionOf(field)}: no record has that field`);
@@ -82,6 +88,7 @@ export class UnusedFields {
     );
   }
 
+  /** Returns the dotted names of the record's fields that are not yet known. */
   #newFields(record: unknown, parent: string): string[] {
     if (typeof record !== 'object' || Array.isArray(record)) return [];
     const found: string[] = [];
@@ -95,7 +102,10 @@ export class UnusedFields {
     return found;
   }
 
-  /** A column `ID` of CSV is in the record a second time, as the `id` that an option names. */
+  /**
+   * Returns whether a field duplicates a used one. A CSV column `ID` appears in the record a second
+   * time as `id`, if an option spells it that way.
+   */
   #isAlias(record: unknown, name: string, value: unknown): boolean {
     const isLike = (used: string) => used.toLowerCase() === name.trim().toLowerCase();
     return this.#used.some((used) => isLike(used) && fieldOf(record, [used]) === value);
@@ -120,7 +130,10 @@ function expiryWarning(name: string, value: unknown): string {
   return `the field "${name}" is not used, so records do not expire by it. To use it, give ${option}`;
 }
 
-/** `export` and `scan` print when a key was written. An import always writes anew. */
+/**
+ * `kvctl export` and `kvctl scan` print a key's version and write time. An import always writes a
+ * new version, so ignoring those fields needs no warning.
+ */
 function isOfAnExport(record: unknown, name: string): boolean {
   if (name !== 'version' && name !== 'writtenAt') return false;
   const version = fieldOf(record, ['version']);

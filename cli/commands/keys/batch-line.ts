@@ -1,3 +1,6 @@
+// The JSON line format of `kvctl batch`: parses input lines into operations, and formats a result
+// line for each. `kvctl transact` shares the input format.
+
 import type { BatchOperation, BatchResult } from '../../../src/index.js';
 import { bytesToJson, jsonToBytes } from '../../output/byte-text.js';
 import { entryView } from '../../output/entry-view.js';
@@ -11,8 +14,9 @@ import { openText } from '../../input/text-encoding.js';
 const NAMES = { get: 'get', put: 'put', del: 'delete', delete: 'delete' } as const;
 
 /**
- * Parses a line of a batch: `{"op":"put","key":"a","value":"b","ttl":"30s"}`. Only a put has a
- * value, and a ttl if the value expires. Missing and unknown fields are refused by name.
+ * Parses a line of a batch, such as `{"op":"put","key":"a","value":"b","ttl":"30s"}`. Only a put
+ * has a value, and optionally a ttl. For an invalid line, it returns a problem that names the
+ * missing or unknown field.
  */
 export function parseOperation(json: unknown): BatchOperation<Uint8Array> | { problem: string } {
   if (typeof json !== 'object' || json === null || Array.isArray(json)) {
@@ -49,7 +53,8 @@ export function resultLine(
   const about = { op, key: bytesToJson(operation.key as Uint8Array) };
   if (!result.ok) {
     const { message, ...error } = errorView(result.error);
-    // The SDK names the index in its batch, which is not the number of the line.
+    // Remove the operation's index in the SDK batch from the message, because it is not the line
+    // number.
     const problem = message.replace(/^operations\[\d+\]\.?/, '');
     return line({ ok: false, ...about, error: { ...error, message: problem } });
   }
@@ -61,7 +66,7 @@ export function resultLine(
   return line({ ok: true, op, ...writtenView(operation.key as Uint8Array, result.written) });
 }
 
-/** The answer to a line that is not an operation. */
+/** Formats the result for an input line that is not a valid operation. */
 export function problemLine(lineNumber: number, problem: string): string {
   const error = errorView(usageError(`line ${lineNumber}: ${problem}`, ''));
   return line({ ok: false, line: lineNumber, error });
@@ -71,7 +76,10 @@ function line(view: unknown): string {
   return `${JSON.stringify(view)}\n`;
 }
 
-/** Only an array of objects is taken apart. Any other is an invalid line, and later ones are read. */
+/**
+ * Reads the input as JSON lines, or as one JSON array if it starts like an empty array or an array
+ * of objects. Any other array counts as an invalid line, and the following lines are still read.
+ */
 export async function readOperations({ chunks }: Input, encoding: string | undefined) {
   const text = await openText(chunks, encoding);
   return readJson(text, /^\s*\[\s*(?:\{|\]?\s*$)/.test(Buffer.from(text.start).toString()));

@@ -1,3 +1,6 @@
+// `kvctl batch` reads gets, puts and deletes as JSON lines, runs them concurrently in groups, and
+// prints one result line for each. A batch is not atomic.
+
 import type { BatchResult, Kv } from '../../../src/index.js';
 import { parseOperation, problemLine, readOperations, resultLine } from './batch-line.js';
 import { withKv } from '../../options/connection.js';
@@ -45,7 +48,7 @@ async function runBatch(settings: Settings, input: Input, options: BatchOptions)
   await withKv(settings, async (kv) => {
     using stopped = interruption('once', (name) => interrupted(`${name}: stopped`));
     const { signal } = stopped;
-    // The loop may be waiting for more input, so the input is closed.
+    // Close the input, because the loop may be waiting for more data.
     signal.addEventListener('abort', () => input.chunks.destroy());
     try {
       for await (const records of await readOperations(input, options.encoding)) {
@@ -85,7 +88,7 @@ async function previewBatch(settings: Settings, input: Input, options: BatchOpti
   await preview.end();
 }
 
-/** Returns what is wrong with the line. */
+/** Adds the line's write to the preview. Returns a message if the line is invalid. */
 async function previewLine(
   kv: Kv<Uint8Array>,
   preview: Preview,
@@ -109,17 +112,21 @@ interface BatchOptions {
   readonly dryRun?: true;
 }
 
+/** Runs groups of input lines, and counts their outcomes. */
 class Answers {
   lines = 0;
   failed = 0;
-  /** Failed operations that may have taken effect. */
+  /** The number of failed operations that may have taken effect. */
   unknown = 0;
-  /** Puts and deletes that were sent, and those that took effect. */
+  /**
+   * The number of puts and deletes that were sent. `written` and `deleted` count those that took
+   * effect.
+   */
   writes = 0;
   written = 0;
   deleted = 0;
 
-  /** Runs the records at the same time, and returns one line for each, in order. */
+  /** Runs the records concurrently, and returns one result line for each, in order. */
   async to(records: readonly InputRecord[], kv: Kv<Uint8Array>): Promise<string> {
     this.lines += records.length;
     const parsed = records.map((one) => ('problem' in one ? one : parseOperation(one.value)));
@@ -135,6 +142,7 @@ class Answers {
       if (!result.ok) this.failed++;
       if (!result.ok && result.error.outcome === 'unknown') this.unknown++;
       if (operation.type !== 'get') this.writes++;
+      // A write is shadowed, and has no effect, if the key already has a newer version.
       if (result.ok && result.type !== 'get' && result.written.shadowedBy === undefined)
         this[result.type === 'put' ? 'written' : 'deleted']++;
       return resultLine(operation, result);

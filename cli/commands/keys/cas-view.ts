@@ -1,3 +1,6 @@
+// Option parsing and output for compare-and-set, shared by `kvctl cas`, `kvctl put --if-...` and
+// `kvctl transact`.
+
 import { formatVersion, parseVersion } from '../../../src/core/records/version.js';
 import type { CasResult, Entry, Expect } from '../../../src/index.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
@@ -7,7 +10,10 @@ import type { Settings } from '../../options/settings.js';
 import { printWritten, writtenView } from '../../output/written-view.js';
 import { isJson, printView, type Format } from '../../output/output.js';
 
-/** Prints the result of a compare-and-set. Throws if nothing was written, so that people notice. */
+/**
+ * Prints the result of a compare-and-set. Throws if nothing was written, so that the command fails
+ * visibly.
+ */
 export async function printCas(
   format: Format,
   key: Uint8Array,
@@ -25,7 +31,10 @@ export async function printCas(
   throw lostTo(key, found);
 }
 
-/** The key does not hold what was expected. */
+/**
+ * Builds the error for a failed comparison. `found` is what the key holds instead, or undefined if
+ * it is absent.
+ */
 export function lostTo(key: Uint8Array, found: Entry<Uint8Array> | undefined): CommandFailure {
   const name = bytesToDisplay(key);
   return new CommandFailure(
@@ -43,7 +52,10 @@ export interface ExpectFlags {
   readonly ifAbsent?: true;
 }
 
-/** The expectation of `--if-version`, `--if-value` or `--if-absent`. Undefined: none was given. */
+/**
+ * Returns the condition of `--if-version`, `--if-value` or `--if-absent`, or undefined if none was
+ * given.
+ */
 export function expectOf(flags: ExpectFlags): Expect<Uint8Array> | undefined {
   const { ifVersion, ifValue, ifAbsent } = flags;
   const given = [ifVersion, ifValue, ifAbsent].filter((flag) => flag !== undefined);

@@ -6,6 +6,7 @@ import { KvCommand } from '../../options/kv-command.js';
 
 type Flags = KeyFlags & { readonly delete?: true };
 
+/** `kvctl cas` atomically replaces or deletes a key's value if it equals the expected value. */
 export function casCommand(): KvCommand {
   return new KvCommand(
     'cas',

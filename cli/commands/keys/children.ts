@@ -1,15 +1,20 @@
+// Treats the flat key space as a directory tree, for `kvctl ls` and `kvctl du`. Under the prefix
+// `user/`, the key `user/1` is a child key, and `user/eu/2` belongs to the child prefix `user/eu/`.
+
 import { bufferOf } from '../../../src/core/bytes.js';
 import { compareKeys, hasPrefix, keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
 import type { Kv, ScanOptions } from '../../../src/index.js';
 
-/** A scan asks for this many keys for each child that the scan before it has found. */
+/** Each scan requests this many keys for every child that the previous scan found. */
 const KEYS_PER_CHILD = 32;
 const MAX_SCAN_KEYS = 10_000;
 
-/** One level of keys: what follows `prefix`, up to the next `delimiter`. */
+/**
+ * One level of the tree: the part of each key that follows `prefix`, up to the next `delimiter`.
+ */
 export interface Level extends Pick<ScanOptions, 'consistency'> {
   readonly prefix: Uint8Array;
-  /** Not empty. */
+  /** Must not be empty. */
   readonly delimiter: string;
 }
 
@@ -22,15 +27,15 @@ export interface Usage {
   readonly type: 'prefix' | 'total';
   readonly prefix: Uint8Array;
   keys: number;
-  /** Of keys and values together. */
+  /** The size of the keys and values together. */
   bytes: number;
 }
 
 type Scanner = Pick<Kv<Uint8Array>, 'scan'>;
 
 /**
- * Yields the keys and child prefixes of a level, in order. Each scan begins after the last child, so
- * a child prefix with millions of keys costs one scan.
+ * Yields the child keys and child prefixes of a level, in order. Each scan starts after the last
+ * child, so a child prefix with millions of keys costs only one scan.
  */
 export async function* listChildren(
   kv: Scanner,
@@ -45,9 +50,11 @@ export async function* listChildren(
     let [keys, children] = [0, 0];
     for await (const { key } of kv.scan({ gte, lt, limit, consistency, keysOnly: true })) {
       keys++;
+      // Skip the remaining keys of the child prefix that was just yielded.
       if (compareKeys(key, gte) < 0) continue;
       const child = findChild(key, level);
-      // A child prefix ends in text, and so not in the byte ff: its range has an end.
+      // A child prefix ends in text, and therefore not in the byte 0xff, so its range always has an
+      // end.
       gte = child.type === 'key' ? keyAfter(key) : (prefixEnd(child.name) as Uint8Array);
       children++;
       onProgress(++listed);

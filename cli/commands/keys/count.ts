@@ -4,6 +4,7 @@ import { printView } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
 import { type PrefixFlags, prefixCommand, parsePrefix } from './listing.js';
 
+/** `kvctl count` prints the number of live keys, in the whole cluster or under a prefix. */
 export function countCommand(): KvCommand {
   return prefixCommand('count', 'count keys')
     .details(

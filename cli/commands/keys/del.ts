@@ -1,3 +1,6 @@
+// `kvctl del` deletes the named keys, or all keys with a prefix. A delete is "shadowed" if the key
+// already has a newer version, so that the delete has no effect; the command then fails.
+
 import { KvError } from '../../../src/core/errors.js';
 import type { Kv, Written } from '../../../src/index.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
@@ -100,7 +103,10 @@ async function deleteAll(settings: Settings, prefix: Uint8Array): Promise<void> 
   failIfShadowed(hidden);
 }
 
-/** Deletes what a scan finds, page by page. If it is stopped, the error says how far it got. */
+/**
+ * Deletes the keys that a scan finds, page by page. If it fails or is interrupted, the error says
+ * how many were deleted.
+ */
 export async function deleteUnder(
   kv: Pick<Kv<Uint8Array>, 'scan' | 'batch'>,
   prefix: Uint8Array,
@@ -142,7 +148,10 @@ async function* pagesOf(
   if (page.length > 0) yield page;
 }
 
-/** The failure of a --prefix delete. The last request may have had no effect, but earlier ones had. */
+/**
+ * Wraps the error that stopped a --prefix delete. The last request may have had no effect, but
+ * earlier ones did, so the outcome is unknown.
+ */
 function stoppedAfter(error: KvError, done: string): KvError {
   const { code, message, receipt } = error;
   const advice = error.retryable ? `${error.advice} ${DELETES_THE_REST}` : error.advice;
@@ -150,7 +159,7 @@ function stoppedAfter(error: KvError, done: string): KvError {
   return new KvError(code, `${done}, then: ${message}`, { ...details, outcome: 'unknown' });
 }
 
-/** With several keys, people must know which one failed and which ones were not tried. */
+/** Adds to an error which of several keys failed, and how many were not attempted. */
 function aboutKey(error: unknown, keys: readonly Uint8Array[], at: number): unknown {
   if (!(error instanceof KvError)) return error;
   const left = keys.length - at - 1;

@@ -1,3 +1,6 @@
+// `kvctl du` shows the number and size of the keys under each child prefix, as Unix `du` does for
+// directories. A child prefix extends the given prefix up to the next delimiter.
+
 import { withKv } from '../../options/connection.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';

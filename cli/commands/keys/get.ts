@@ -7,6 +7,10 @@ import { note, printFields, printView, writeData } from '../../output/output.js'
 import { keyArgument, keyHexOption, type KeyFlags } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 
+/**
+ * `kvctl get` reads one key and prints its value: as raw bytes by default, or with its metadata as
+ * a table or JSON.
+ */
 export function getCommand(): KvCommand {
   return new KvCommand('get', 'print the value of a key')
     .argument('<key>', 'key as text')

@@ -1,3 +1,6 @@
+// The options and streaming output that `kvctl count`, `ls` and `du` share. A level is one step of
+// the key hierarchy: the part of each key between a prefix and the next delimiter.
+
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { rangeOf } from './scan.js';
 import { usageError } from '../../output/failure.js';
@@ -19,7 +22,7 @@ export interface LevelFlags extends PrefixFlags {
 
 /** How a row is printed in each format. */
 export interface ListingFormat<T> {
-  /** What a table begins with. */
+  /** The text that precedes the first row of a table. */
   readonly header: string;
   table(row: T): string;
   raw(row: T): Uint8Array;
@@ -28,6 +31,7 @@ export interface ListingFormat<T> {
 
 export const NEWLINE = Buffer.from('\n');
 
+/** Creates a command that takes a key prefix, as an argument or as `--prefix`. */
 export function prefixCommand(name: string, description: string): KvCommand {
   return new KvCommand(name, description)
     .argument('[prefix]', 'include only keys with this prefix (same as --prefix)')
@@ -35,6 +39,7 @@ export function prefixCommand(name: string, description: string): KvCommand {
     .addOption(keyHexOption());
 }
 
+/** Creates a command that takes a key prefix and a `--delimiter`. */
 export function levelCommand(name: string, description: string): KvCommand {
   return prefixCommand(name, description).option(
     '--delimiter <text>',
@@ -56,7 +61,7 @@ export function parseLevel(
   return { prefix: parsePrefix(argument, flags), delimiter: flags.delimiter, consistency };
 }
 
-/** Prints rows as they come, and keeps none of them. */
+/** Prints rows as they arrive, without buffering them. */
 export async function printStream<T>(
   format: Format,
   layout: ListingFormat<T>,
@@ -64,11 +69,13 @@ export async function printStream<T>(
   progress: Progress,
 ): Promise<void> {
   const array = arrayWriter((row: T) => `  ${JSON.stringify(layout.json(row))}`);
-  // Lines of a JSON array end only when the next begins, so progress would overwrite them.
+  // A line of a JSON array ends only when the next one begins, so the progress display would
+  // overwrite it.
   if (format === 'json' && process.stdout.isTTY) progress.stop();
   let { header } = layout;
   for await (const row of rows) {
-    // Also before a pipe: its reader may print to the same terminal.
+    // Clear the progress display even if the output is a pipe, because its reader may print to the
+    // same terminal.
     progress.clear();
     if (format === 'json') await writeData(array.entry(row));
     else if (format === 'jsonl') await writeData(jsonText(format, layout.json(row)));

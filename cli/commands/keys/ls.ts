@@ -1,3 +1,6 @@
+// `kvctl ls` lists the keys under a prefix like a directory. Keys that contain a further delimiter
+// are collapsed into their common prefix.
+
 import { withKv } from '../../options/connection.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';

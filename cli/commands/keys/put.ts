@@ -9,6 +9,10 @@ import { KvCommand } from '../../options/kv-command.js';
 
 type Options = KeyFlags & ExpectFlags & { readonly file?: string };
 
+/**
+ * `kvctl put` stores a value under a key. With an `--if-...` option, the write is a
+ * compare-and-set.
+ */
 export function putCommand(): KvCommand {
   return new KvCommand('put', 'store a value under a key')
     .argument('<key>', 'key as text')
@@ -58,16 +62,19 @@ Examples:
       }
       const written = await withKv(settings, (kv) => kv.put(key, value, put));
       await printWritten(settings.output, [writtenView(key, written)]);
+      // The write is shadowed, and has no effect, if the key already has a newer version.
       failIfShadowed([written]);
     });
 }
 
+/** Reads the value from the argument, from a file or from standard input. */
 async function valueOf(text: string | undefined, file: string | undefined): Promise<Uint8Array> {
   if (text !== undefined && file !== undefined) {
     throw usageError('VALUE and --file both give the value');
   }
   if (text !== undefined && text !== '-') return Buffer.from(text, 'utf8');
-  // Nodes enforce the real limit. This one keeps a huge file, named by mistake, out of memory.
+  // The nodes enforce the real limit. This one prevents loading a huge file that was named by
+  // mistake.
   const { maxFrameBytes } = DEFAULT_LIMITS;
   const named = file ?? text;
   if (named !== undefined) return readWhole(openInput(named, ''), maxFrameBytes);

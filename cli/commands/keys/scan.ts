@@ -1,3 +1,6 @@
+// `kvctl scan` streams the keys of a prefix or range, with their values. This file also exports the
+// range options and formatting that `kvctl watch` and the listing commands reuse.
+
 import { bytesToDisplay } from '../../output/byte-text.js';
 import { withKv } from '../../options/connection.js';
 import { entryView, isoTime } from '../../output/entry-view.js';
@@ -31,7 +34,7 @@ const PREVIEW_CHARACTERS = 60;
 /** Tables are printed in blocks of this many rows, so that memory stays bounded for any scan. */
 const ROWS_A_BLOCK = 500;
 
-/** A command that takes a range of keys, which {@link rangeOf} reads. */
+/** Creates a command that takes a key range, which {@link parseKeyRange} parses. */
 export function rangeCommand(name: string, description: string): KvCommand {
   return new KvCommand(name, description)
     .argument('[prefix]', 'include only keys with this prefix (same as --prefix)')
@@ -64,8 +67,8 @@ Examples:
       const { keysOnly = false, reverse, limit } = options;
       const columns = keysOnly ? [KEY, VERSION] : [KEY, VALUE, VERSION];
       await withKv(settings, async (kv) => {
-        // The level is passed again: with LINEARIZABLE as the default of the connection, a scan
-        // would silently read at QUORUM.
+        // Pass the consistency level explicitly. If LINEARIZABLE were only the connection's
+        // default, the scan would silently read at QUORUM.
         const { consistency } = settings;
         const entries = kv.scan({ ...range, consistency, keysOnly, reverse, limit });
         switch (settings.output ?? 'table') {
@@ -82,12 +85,13 @@ Examples:
     });
 }
 
-/** Key, tab, value, line break: bytes as they are. */
+/** Formats an entry as its unescaped key, a tab, its unescaped value and a line break. */
 export function rawLine({ key, value }: Found): Uint8Array {
   const cells = value === undefined ? [key] : [key, Buffer.from('\t'), value];
   return Buffer.concat([...cells, Buffer.from('\n')]);
 }
 
+/** Converts the prefix argument, `--prefix`, `--from` and `--to` to the bounds of a scan. */
 export function rangeOf(argument: string | undefined, options: ScanFlags) {
   const isHex = options.keyHex;
   if (argument !== undefined && options.prefix !== undefined) {
@@ -109,6 +113,7 @@ async function printEach(
   line: (entry: Found) => string | Uint8Array,
 ): Promise<void> {
   for await (const entry of entries) {
+    // A promise is returned only when the output buffer is full.
     const full = writeData(line(entry));
     if (full !== undefined) await full;
   }
@@ -130,7 +135,8 @@ async function printBlocks(
     const expires = shown.length > columns.length || block.some(({ expiresAtMs }) => expiresAtMs);
     const wanted = expires ? [...columns, EXPIRES_AT] : columns;
     const table = renderTable(wanted, block);
-    // A header is printed again when the first expiring value adds a column.
+    // The header is printed for the first block, and again when the first expiring value adds a
+    // column.
     await writeData(wanted.length === shown.length ? table.slice(table.indexOf('\n') + 1) : table);
     shown = wanted;
     block = [];
@@ -142,16 +148,22 @@ async function printBlocks(
   if (shown.length === 0 || block.length > 0) await print();
 }
 
+/** Returns the start of a value as text, for a table cell. */
 export function valueStart(value: Uint8Array | undefined): string {
   if (value === undefined) return '';
-  // Text that is cut inside a character would be taken for binary. So the bytes are cut between
-  // characters, well beyond the preview, and the preview is cut from the decoded text.
+  // Text that is cut inside a character would be mistaken for binary data. A long value is
+  // therefore cut between characters, well beyond the preview, and the preview is cut from the
+  // decoded text.
   const text = bytesToDisplay(
     value.length > 4_096 ? wholeCharacters(value.subarray(0, 256)) : value,
   );
   return text.length > PREVIEW_CHARACTERS ? `${text.slice(0, PREVIEW_CHARACTERS)}…` : text;
 }
 
+/**
+ * Drops the last UTF-8 character, which may be incomplete. Continuation bytes have the form
+ * 10xxxxxx.
+ */
 function wholeCharacters(bytes: Uint8Array): Uint8Array {
   let end = bytes.length;
   while (end > bytes.length - 4 && ((bytes[end - 1] as number) & 0xc0) === 0x80) end--;

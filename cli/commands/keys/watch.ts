@@ -1,3 +1,6 @@
+// `kvctl watch` prints each change to a key range, or runs a shell command for it. Every change
+// carries a token that marks its position in the stream, which `--resume` saves in a file.
+
 import type { KvCommand } from '../../options/kv-command.js';
 import { KvError } from '../../../src/core/errors.js';
 import { formatVersion } from '../../../src/core/records/version.js';
@@ -20,12 +23,16 @@ interface WatchOptions extends ScanFlags {
   readonly expiry?: true;
   readonly resume?: string;
   readonly exec?: string;
+  /** How long an `--exec` command has between SIGTERM and SIGKILL, in milliseconds. */
   readonly grace: number;
 }
 
 type Seen = WatchChange<Uint8Array | undefined>;
 
-/** A healthy watch hears from the cluster every few seconds. */
+/**
+ * A healthy watch receives an event every few seconds. After this much silence, the command prints
+ * a warning.
+ */
 const SILENT_MS = 15_000;
 
 export function watchCommand(): KvCommand {
@@ -100,7 +107,10 @@ Examples:
     });
 }
 
-/** Saves a token only when its change has been handled. */
+/**
+ * Handles each change, and only then saves its token in `file`, so that a resumed watch misses
+ * nothing.
+ */
 async function follow(
   changes: AsyncIterable<Seen>,
   file: string | undefined,
@@ -128,7 +138,7 @@ async function follow(
   }
 }
 
-/** Empty if there is none yet. */
+/** Returns an empty string if no token has been saved yet. */
 function savedToken(path: string | undefined): string {
   if (path === undefined) return '';
   try {
@@ -138,9 +148,10 @@ function savedToken(path: string | undefined): string {
   }
 }
 
-/** A watch has no end, so `json` is a line for each change too. */
+/** Formats one event. A watch never ends, so the `json` format also prints one line per event. */
 function lineOf(change: Seen, format: OutputFormat): string | Uint8Array {
   const { type } = change;
+  // A resolved event is a progress marker: the changes before its time have been delivered.
   if (type === 'resolved')
     return isJson(format) ? `${JSON.stringify({ type, at: isoTime(change.atMs) })}\n` : '';
   if (type === 'reset') return `${isJson(format) ? JSON.stringify({ type }) : type}\n`;

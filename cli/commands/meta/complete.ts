@@ -1,7 +1,11 @@
+// Shell completion for kvctl. On each Tab, a small script in the shell runs `kvctl complete --
+// WORDS`, which computes the candidates here.
+
 import type { Command, Option } from 'commander';
 
 export interface Completion {
   readonly words: readonly (readonly [word: string, description: string])[];
+  /** Whether the shell should also offer file names. */
   readonly files: boolean;
 }
 
@@ -16,6 +20,7 @@ export function complete(program: Command, words: readonly string[]): Completion
   const current = words.at(-1) ?? '';
   let command = program;
   let argumentsSeen = 0;
+  // The option whose value is the next word, if any.
   let valueOf: Option | undefined;
   for (const word of words.slice(0, -1)) {
     if (valueOf !== undefined) {
@@ -60,6 +65,10 @@ function completeOption(command: Command, current: string): Completion {
   };
 }
 
+/**
+ * Completes an option's value. `prefix` is `--name=` if the value is in the same word, and
+ * otherwise empty.
+ */
 function valuesOf(option: Option, current: string, before: string): Completion {
   const words = (option.argChoices ?? [])
     .filter((choice) => choice.toLowerCase().startsWith(current.toLowerCase()))
@@ -71,14 +80,17 @@ function findOption(command: Command, word: string): Option | undefined {
   return optionsOf(command).find(({ long, short }) => long === word || short === word);
 }
 
-/** The command's own options and those of all above it. */
+/** Returns the command's own options and those of its ancestors. */
 function optionsOf(command: Command): readonly Option[] {
   return command.parent === null
     ? command.options
     : [...command.options, ...optionsOf(command.parent)];
 }
 
-/** One line per word: the word, a tab, its description. A last line `:files` asks for files. */
+/**
+ * Formats one line per candidate: the word, a tab and its description. A final line `:files` asks
+ * the shell to complete file names.
+ */
 export function completionText({ words, files }: Completion): string {
   const lines = words.map(([word, description]) => `${word}\t${description.split('\n')[0]}\n`);
   return lines.join('') + (files ? ':files\n' : '');

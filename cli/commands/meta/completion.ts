@@ -3,6 +3,7 @@ import { Argument, Command } from 'commander';
 import { complete, COMPLETION_SCRIPTS, completionText } from './complete.js';
 import { KvCommand } from '../../options/kv-command.js';
 
+/** `kvctl completion` prints the script that sets up tab completion in a shell. */
 export function completionCommand(): Command {
   return new KvCommand('completion', 'print a shell completion script')
     .addArgument(new Argument('<shell>').choices(Object.keys(COMPLETION_SCRIPTS)))
@@ -17,7 +18,10 @@ fish:  kvctl completion fish | source                   in ~/.config/fish/config
     });
 }
 
-/** Called by the completion scripts, with the words of the command line after `--`. */
+/**
+ * The internal command that the completion scripts call, with the words typed so far after `--`. It
+ * prints the candidates.
+ */
 export function completeCommand(program: Command): Command {
   return new Command('complete')
     .argument('[words...]')

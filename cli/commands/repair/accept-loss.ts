@@ -12,7 +12,11 @@ const COLUMNS: readonly Column<GivenUpRecord>[] = [
   { title: 'NOW', cell: ({ copied }) => (copied ? 'a copy, which may be older' : 'absent') },
 ];
 
-/** `kvctl repair --accept-loss`: has one node give up its damaged records, and prints their keys. */
+/**
+ * Implements `kvctl repair --accept-loss`. One node gives up the corrupt records that it cannot
+ * repair: it replaces each with an intact but possibly older copy, or removes the key. The affected
+ * keys are printed.
+ */
 export function acceptLoss(node: string, endpoint: string, settings: Settings): Promise<void> {
   return withNode(endpoint, settings, async (client) => {
     const rows: GivenUpRecord[] = [];
@@ -33,7 +37,7 @@ export function acceptLoss(node: string, endpoint: string, settings: Settings): 
       });
     } finally {
       progress.stop();
-      // Also after a failure: a second run would not name these keys again.
+      // Print the keys even after a failure, because a second run would not list them again.
       await printRows(settings.output, COLUMNS, rows, ({ key, copied }) => ({
         key: bytesToJson(key),
         copied,

@@ -1,3 +1,6 @@
+// `kvctl explain` prints two tables about one key: each replica's copy, with the winning ones
+// marked, and each replica's repair state. The help text below explains the second.
+
 import { formatVersion, type Version } from '../../../src/core/records/version.js';
 import type { ExplainedReplica } from '../../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
@@ -51,6 +54,7 @@ Example:
         nodes: states.map(stateView),
       };
       const { output } = settings;
+      // Raw output is the first table without its header line.
       await printView(output, view, output === 'raw' ? copies.replace(/^.*\n/, '') : text);
       const verdict = verdictOnCopies(report);
       if (verdict !== undefined) throw verdict;
@@ -75,6 +79,10 @@ function horizonText(horizon: Version | undefined): string {
   return horizon === undefined ? '-' : writtenAt(horizon);
 }
 
+/**
+ * Converts a replica's repair state to its JSON output, in which "fence" means the tombstone GC
+ * horizon.
+ */
 function stateView({ node, local, reason }: KeyState) {
   if (local === undefined) return { node, reachable: false, reason };
   const { hintsOwed, promised, committed, rounds } = local;

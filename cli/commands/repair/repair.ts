@@ -1,3 +1,6 @@
+// `kvctl repair` runs anti-entropy on demand. Each node compares its data with each of its peers
+// and copies the differences, and the command prints one row per comparison.
+
 import { KvError } from '../../../src/core/errors.js';
 import type { PeerRepairReport } from '../../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatDuration } from '../../output/format.js';
@@ -96,7 +99,10 @@ export function summaryOf(rows: readonly RepairRow[]): string {
     : `Partly repaired: ${what}. Not all nodes could be compared.`;
 }
 
-/** Undefined if every pair of nodes was compared. Both nodes try it, and one success is enough. */
+/**
+ * Returns a failure unless every pair of nodes was compared. Both nodes of a pair attempt the
+ * comparison, and one success is enough.
+ */
 export function failureOf(
   rows: readonly RepairRow[],
   nodes: readonly NodeReport[] = [],
@@ -130,7 +136,7 @@ function counted(title: string, cell: (row: PeerRepairReport) => string): Column
   return figure(title, (row) => (row.unreachable ? '-' : cell(row)));
 }
 
-/** A row in machine output. Documented in cli/README.md. */
+/** Converts a row to its JSON output, which is documented in cli/README.md. */
 function viewOf(row: RepairRow) {
   if (row.unreachable) return { node: row.node, reachable: false, reason: row.reason };
   const { unreachable: _, reason, ...rest } = row;

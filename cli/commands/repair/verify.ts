@@ -1,3 +1,6 @@
+// `kvctl verify` has the best-connected node compare all replicas of every partition, and prints
+// the differences without repairing them. With --deep, every node first checks its own disk.
+
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import type {
   DifferenceReport,
@@ -23,15 +26,19 @@ export interface Verification {
   readonly summary: VerifySummaryReport;
   /** The first differences that were found, at most --limit. */
   readonly differences: readonly DifferenceReport[];
-  /** Nodes with damaged records. Asked for only if no difference shows them. */
+  /**
+   * Nodes with corrupt records. They are queried only if all partitions were compared and none
+   * differed.
+   */
   readonly damaged?: readonly { readonly node: string; readonly records: number }[];
   /** Only with --deep. */
   readonly disks?: readonly CheckedDisk[] | undefined;
 }
 
+/** One node's disk check. `misread` counts the keys for which a scan and a get disagree. */
 interface CheckedDisk extends DiskCheckReport {
   readonly node: string;
-  /** Why the check did not end. */
+  /** Why the check did not finish. */
   readonly reason?: string;
 }
 
@@ -86,7 +93,10 @@ async function verify(settings: Settings, limit: number, deep?: true): Promise<V
   return { summary, differences, disks, damaged };
 }
 
-/** The only replica of a key differs from no other, so damage must be asked for separately. */
+/**
+ * Queries the nodes for corrupt records. A comparison cannot reveal those of a key that has only
+ * one replica.
+ */
 async function damagedNodes(settings: Settings, deep?: true) {
   const { cluster, nodes } = await reportNodes(settings);
   if (!deep && Math.min(cluster.replicationFactor, nodes.length) === 1)
@@ -155,7 +165,10 @@ function comparisonLines(found: Verification): string[] {
   ];
 }
 
-/** Undefined when every replica of every key was compared, and all are equal. */
+/**
+ * Returns the failure that sets the exit code, or undefined if all replicas of all keys were
+ * compared and are equal.
+ */
 export function verdictOn(found: Verification): CommandFailure | undefined {
   const { summary, damaged = [], disks = [] } = found;
   const { differing, compared, partitions } = summary;
@@ -196,7 +209,7 @@ function namesOf(nodes: readonly { readonly node: string }[]): string {
   return nodes.map(({ node }) => node).join(', ');
 }
 
-/** A verification in machine output. Documented in cli/README.md. */
+/** Converts a verification to its JSON output, which is documented in cli/README.md. */
 export function verificationView(found: Verification) {
   const { summary, differences, damaged = [], disks } = found;
   const { partitions, compared, differing, differingPartitions, uncompared, durationMs } = summary;

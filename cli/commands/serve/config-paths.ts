@@ -1,3 +1,8 @@
+// Resolves the paths in the settings of `kvctl serve`. A path has two readings. In the intended
+// one, `~` is expanded and a path in a config file is relative to that file. In the literal one,
+// which release 0.2.0 used, it is relative to the working directory. The literal reading is a
+// fallback for existing installations.
+
 import { existsSync, realpathSync } from 'node:fs';
 import { homedir } from 'node:os';
 import { dirname, isAbsolute, join, resolve } from 'node:path';
@@ -7,16 +12,19 @@ import { refuseUrl } from '../../../src/node/paths.js';
 
 export interface GivenPath {
   readonly path: string;
-  /** What messages call the setting. */
+  /** How messages refer to the setting, such as `--data`. */
   readonly origin: string;
-  /** The config file that sets it. Undefined for a flag or a variable. */
+  /** The config file that sets the path. It is undefined for a flag or an environment variable. */
   readonly file?: string | undefined;
 }
 
-/** Files by which a data folder is known, even if its store is damaged. */
+/** Files that identify a data folder, even if its store is damaged. */
 const SIGNS_OF_DATA = ['CURRENT', 'LOCK', 'MEMBERS.json'];
 
-/** Expands `~`, as a shell would. A relative path in a config file starts at that file's folder. */
+/**
+ * Expands `~` as a shell would, and resolves a relative path in a config file against that file's
+ * folder.
+ */
 export function meantPath({ path, origin, file }: GivenPath): string {
   refuseUrl(origin, path);
   if (/^~(?:$|[/\\])/.test(path)) return join(homedir(), path.slice(1));
@@ -26,8 +34,9 @@ export function meantPath({ path, origin, file }: GivenPath): string {
 }
 
 /**
- * Release 0.2.0 took every path literally, from the working folder. A node must not pass over the
- * data that it has put there, and serve an empty store.
+ * Returns the intended data folder, unless only the literal one holds data. A node must not
+ * overlook the data that release 0.2.0 stored there and serve an empty store. Throws if two
+ * different folders hold data.
  */
 export function dataFolderOf(given: GivenPath, warn: (line: string) => void): string {
   const [meant, literal] = [meantPath(given), resolve(given.path)];
@@ -39,7 +48,10 @@ export function dataFolderOf(given: GivenPath, warn: (line: string) => void): st
   });
 }
 
-/** An identity may also be PEM text or the name of a context, which stay as they are. */
+/**
+ * Resolves the `identity` setting, the node's TLS key and certificate. It may also be PEM text or
+ * the name of a saved context, which are returned unchanged.
+ */
 export function identityOf(given: GivenPath, warn: (line: string) => void): string {
   const { path } = given;
   if (path.includes('-----')) return path;

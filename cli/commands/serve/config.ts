@@ -1,3 +1,6 @@
+// Builds a node's configuration for `kvctl serve` from command-line flags, `QUORATE_*` environment
+// variables and a TOML file.
+
 import { readFileSync } from 'node:fs';
 import { parse as parseToml, TomlError } from 'smol-toml';
 import { invalidArgument, KvError } from '../../../src/core/errors.js';
@@ -19,8 +22,9 @@ const PATHS: Partial<Record<SettingName, typeof dataFolderOf>> = {
 };
 
 /**
- * Variables that are no settings: that of --config, those that kvctl gives to commands that it
- * runs, and those that Kubernetes sets for a Service named quorate.
+ * Matches the environment variables that are not settings, but need no warning: the one for
+ * --config, those that kvctl passes to child processes, and those that Kubernetes sets for a
+ * Service named quorate.
  */
 const OTHER_VARIABLES =
   /^QUORATE_(?:CONFIG|LOCK|ELECTION|TOKEN|CHANGE|KEY|KEY_HEX|VERSION|SERVICE_\w+|PORT_\d\w+)$/;
@@ -41,7 +45,7 @@ export function environmentName(setting: string): string {
   return `QUORATE_${setting.toUpperCase().replaceAll('-', '_')}`;
 }
 
-/** A flag wins over the environment, the environment over the file, and the file over the default. */
+/** Flags override the environment, which overrides the file, which overrides the defaults. */
 export function loadConfig(sources: ConfigSources): NodeConfig {
   const { flags, environment, isTerminal, warn = () => {} } = sources;
   for (const variable of Object.keys(environment).filter(isUnknown))

@@ -1,3 +1,6 @@
+// `kvctl dev` runs a single local node without any configuration. `kvctl dev cluster` passes its
+// arguments to cluster/main.js, which manages a local cluster of several nodes.
+
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -59,8 +62,10 @@ async function runCluster(args: readonly string[]): Promise<void> {
   const main = fileURLToPath(new URL('../../../cluster/main.js', import.meta.url));
   const env = { ...process.env, KVCTL_CLUSTER_SCRIPT: 'npx kvctl dev cluster' };
   process.on('SIGTERM', (signal) => child.kill(signal));
-  // A terminal sends Ctrl-C to both processes, and a second one would cut the clean-up short.
+  // A terminal already sends Ctrl-C to both processes, and forwarding a second one would cut the
+  // child's cleanup short.
   process.on('SIGINT', (signal) => process.stdin.isTTY || child.kill(signal));
+  // The guard stops the child if this process is killed.
   const guard = new OrphanGuard(CLEAN_UP_MS);
   const child = spawn(process.execPath, [main, ...args], { stdio: 'inherit', env });
   if (child.pid !== undefined) guard.add(child.pid);

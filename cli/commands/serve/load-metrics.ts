@@ -2,7 +2,10 @@ import { BUCKETS_MS, sum } from '../../../src/observe/histogram.js';
 import type { Durations, LoadStatus } from '../../../src/wire/messages/reports.js';
 import { metric, type Metric, type MetricSample } from './prometheus-text.js';
 
-/** The metrics of requests, the disk, the event loop and the process. */
+/**
+ * Converts a node's load statistics (requests, disk, event loop and process) to Prometheus metrics
+ * for `/metrics`. An empty array in place of a value omits a metric that is unavailable.
+ */
 export function loadMetrics(load: LoadStatus): Metric[] {
   const { disk, loop, peers, resources: used } = load;
   const phases = ['wait', 'lookup', 'sync'] as const;
@@ -72,6 +75,7 @@ function histogram(name: string, help: string, samples: MetricSample[]): Metric 
 
 const BOUNDS = [...BUCKETS_MS.map((ms) => String(ms / 1_000)), '+Inf'];
 
+/** Converts per-bucket counts to the cumulative samples of a Prometheus histogram. */
 function buckets(
   { counts, sumMs }: Durations,
   labels: Record<string, string> = {},

@@ -1,3 +1,6 @@
+// The HTTP server that `kvctl serve --metrics-port` starts, for Prometheus metrics and for liveness
+// and readiness probes. Each request reads the node's current status.
+
 import { once } from 'node:events';
 import { createServer, type ServerResponse } from 'node:http';
 import type { AddressInfo } from 'node:net';
@@ -13,13 +16,12 @@ import {
 import { loadMetrics } from './load-metrics.js';
 import { Readiness } from './readiness.js';
 
-/** Serves the status of a node to Prometheus. Each scrape reads the current status. */
 export interface MetricsServer {
   readonly port: number;
   close(): void;
 }
 
-/** The status of a node, or why it has not started yet. */
+/** Returns the node's status, or a string that says why the node has not started yet. */
 export type StatusSource = () => Promise<NodeStatusReport | string>;
 
 /**
@@ -39,7 +41,8 @@ export async function serveMetrics(
     });
   });
   await once(server.listen(listenOptions(host.replace(/^\[|\]$/g, ''), port)), 'listening');
-  // Accepting fails while file handles are used up, which must not end the node.
+  // Accepting a connection fails while file descriptors are exhausted, which must not crash the
+  // node.
   server.on('error', () => {});
   return {
     port: (server.address() as AddressInfo).port,
@@ -67,7 +70,7 @@ async function answer(
   return why === undefined ? response.end(`${report.state}\n`) : notReady(why);
 }
 
-/** Units are seconds and bytes, as Prometheus recommends. */
+/** Converts a status report to metrics. Units are seconds and bytes, as Prometheus recommends. */
 function statusMetrics(report: NodeStatusReport): Metric[] {
   const { contents, hints, identity, memberChange, members, peers, repair, watches } = report;
   const { clusterName: cluster, clusterId: cluster_id, release, transactions } = report;

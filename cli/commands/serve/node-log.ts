@@ -3,15 +3,18 @@ import { pino } from 'pino';
 import type { Log } from '../../../src/io/ports/log.js';
 import type { NodeConfig } from '../../../src/node/settings.js';
 
-/** How much of the log is kept while it cannot be written. Later lines are dropped and counted. */
+/**
+ * How much of the log is buffered while it cannot be written. Later lines are dropped and counted.
+ */
 const MAX_WAITING_BYTES = 256 * 1024;
 const RETRY_MS = 1_000;
 
 const STDERR = 2;
 
 /**
- * The log of a node, on stderr. Often the log is on a disk that is full or has just failed, and its
- * reader may hang. None of this may stop the node. So no call of the log throws or blocks.
+ * Creates the log that `kvctl serve` writes to stderr. The log may be on a disk that is full or has
+ * just failed, and its reader may hang. None of this may stop the node, so no logging call throws
+ * or blocks.
  */
 export function createNodeLog({ node, logLevel, logFormat }: NodeConfig): Log {
   const output = new LogOutput(
@@ -32,14 +35,15 @@ export function createNodeLog({ node, logLevel, logFormat }: NodeConfig): Log {
     },
     { write: (line) => output.write(logFormat === 'json' ? line : prettyLine(line)) },
   );
+  // `always` logs at level info, even if the configured level would filter that out.
   const unfiltered = log.child({}, { level: 'info' });
   return Object.assign(log, { always: unfiltered.info.bind(unfiltered) });
 }
 
 /**
- * Writes each line at once if possible. Otherwise it keeps the rest, and retries at the next line
- * and every second. So if a full disk has taken half a line, the other half follows once there is
- * space.
+ * Writes each line immediately if possible. Otherwise it buffers the rest, and retries at the next
+ * line and every second. If a full disk has accepted half a line, the other half therefore follows
+ * once there is space.
  */
 export class LogOutput {
   #waiting = Buffer.alloc(0);
@@ -60,8 +64,8 @@ export class LogOutput {
     this.#flush();
     const bytes = Buffer.from(line);
     const isFull = this.#waiting.length + bytes.length > MAX_WAITING_BYTES;
-    // After the first dropped line all others are dropped too, until the waiting lines are written.
-    // So there is one gap, and its warning stands exactly there.
+    // After the first dropped line, all others are dropped too until the buffer has been written.
+    // This leaves a single gap, and the warning about it appears exactly there.
     if (isFull || this.#lost > 0) this.#lost += 1;
     else this.#waiting = Buffer.concat([this.#waiting, bytes]);
     this.#flush();

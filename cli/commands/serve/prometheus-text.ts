@@ -1,3 +1,5 @@
+// Formats metrics in the Prometheus text exposition format, for a node's `/metrics` endpoint.
+
 /** Content type of the text format of Prometheus, version 0.0.4. */
 export const PROMETHEUS_TEXT = 'text/plain; version=0.0.4; charset=utf-8';
 
@@ -16,7 +18,7 @@ export interface Metric {
   readonly samples: readonly MetricSample[];
 }
 
-/** A counter if the name ends with `_total`, otherwise a gauge. */
+/** Creates a counter if the name ends with `_total`, and otherwise a gauge. */
 export function metric(name: string, help: string, value: number | MetricSample[]): Metric {
   const type = name.endsWith('_total') ? 'counter' : 'gauge';
   return { name, help, type, samples: typeof value === 'number' ? [{ value }] : value };

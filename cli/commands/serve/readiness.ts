@@ -1,21 +1,25 @@
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { formatNames } from '../../output/format.js';
 
-/** States in which a node takes no requests, not even reads. */
+/** The states in which a node accepts no requests, not even reads. */
 const NOT_READY: ReadonlySet<string> = new Set(['waiting', 'removed', 'refilling', 'stopping']);
 
 /**
- * How long after its start a node waits for its peers to reach it. Kubernetes caches DNS records for
- * 30 seconds, and an attempt to connect to the old address takes up to 5 more. After that the link
- * itself is broken, and waiting would only keep a working node out of service.
+ * How long after its start a node waits for its peers to reach it. Kubernetes caches DNS records
+ * for 30 seconds, and an attempt to connect to the old address takes up to 5 more. Beyond that, the
+ * network link itself must be broken, and waiting would only keep a working node out of service.
  */
 export const MAX_PEER_WAIT_MS = 40_000;
 
-/** Decides the response of `/health/ready` for one process. */
+/**
+ * Decides the response to a node's readiness probe, `/health/ready`. A node is ready if it accepts
+ * requests and reaches a majority of replicas. At startup it also waits until every peer that is
+ * not dead has reached it.
+ */
 export class Readiness {
   #hasBeenReady = false;
 
-  /** Returns undefined if the node is ready. */
+  /** Returns the reason why the node is not ready, or undefined if it is ready. */
   whyNotReady(report: NodeStatusReport): string | undefined {
     const { state, reason, conditions, uptimeMs } = report;
     if (NOT_READY.has(state)) return `${state}: ${reason}`;

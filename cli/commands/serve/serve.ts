@@ -1,3 +1,7 @@
+// `kvctl serve` runs one node in the foreground. It loads the configuration, sets up logging,
+// signal handling and the metrics server, starts the node, and stops it gracefully on SIGTERM or
+// SIGINT.
+
 import { createRequire } from 'node:module';
 import { resolve as resolvePath } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -44,7 +48,7 @@ Examples:
   kvctl serve --node n1 --members n1=10.0.0.1:7101/a,n2=10.0.0.2:7101/b,n3=10.0.0.3:7101/c --data /var/lib/quorate`,
     )
     .action(async (_options: unknown, self: KvCommand) => {
-      // --identity is also an option of kvctl itself, which takes it first.
+      // --identity is also a global option of kvctl, which consumes it first.
       const given = self.optsWithGlobals<Record<string, unknown>>();
       const flags = Object.fromEntries(SETTINGS.map(({ name }) => [name, given[camelCase(name)]]));
       const file = self.getOptionValue('config') as string | undefined;
@@ -59,7 +63,8 @@ Examples:
           warn: (line) => warnings.push(line),
         });
       } catch (error) {
-        // There is no log yet. A misspelt variable may be why a setting is missing.
+        // There is no log yet, so print the warnings here. A misspelled variable may be why a
+        // setting is missing.
         if (given['output'] === undefined) for (const line of warnings) note(`warning: ${line}`);
         throw error;
       }
@@ -68,10 +73,13 @@ Examples:
     });
 }
 
-/** A start may wait for seeds without end. So signals and health checks are handled before it. */
+/**
+ * Runs a node until SIGTERM or SIGINT. Startup may wait indefinitely for seed nodes, so signal
+ * handling and health checks are set up before it.
+ */
 export async function serve(config: NodeConfig, warnings: readonly string[] = []): Promise<void> {
   const signalled = new Promise<NodeJS.Signals>((resolve) => {
-    // A second signal changes nothing: the stop is in progress, and takes at most `graceMs`.
+    // A second signal changes nothing: the shutdown is in progress, and takes at most `graceMs`.
     process.on('SIGTERM', resolve).on('SIGINT', resolve);
   });
   // Loaded late, so that other commands start fast.
@@ -79,7 +87,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   const output = createNodeLog(config);
   const log = new EventLog(output, systemClock);
   ignoreSignals(log);
-  // Warnings bypass EventLog, which would leave out all but five of them.
+  // Warnings bypass EventLog, whose rate limit would drop all but five of them.
   for (const line of warnings) output.warn({ event: 'node.settings' }, line);
   logSettings(config, log);
 
@@ -91,13 +99,15 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   const starting = start({ ...config, signal: stopping.signal, onWaiting }, log).then(
     (started) => (node = started),
   );
+  // Waits for a signal, but throws if the startup fails first.
   const signal = await Promise.race([signalled, starting.then(() => signalled)]);
   log.info(
     { event: 'node.stopping', signal, graceMs: config.graceMs },
     `${signal}: stopping; requests in flight may take up to ${config.graceMs} ms`,
   );
   stopping.abort();
-  // Opening a large store cannot be cancelled, but may be cut off: nothing has been acknowledged.
+  // Opening a large store cannot be canceled, but it is safe to abandon, because nothing has been
+  // acknowledged yet.
   await Promise.race([starting.catch(() => {}), sleep(config.graceMs, undefined, { ref: false })]);
   await node?.stop();
   metrics?.close();
@@ -106,6 +116,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
 
 async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
   const { runNode } = loadNode();
+  // Tune the garbage collector, so that unused buffers are freed sooner.
   collectYoungBuffers();
   if (options.memory?.isTight === true) collectBuffersEarly();
   const node = await runNode({ ...options, environment: process.env }, log).catch(cannotListen);
@@ -117,7 +128,10 @@ async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
   return node;
 }
 
-/** `import` would open over a hundred modules at once, more than a low limit of handles allows. */
+/**
+ * Loads the node's code with `require`. `import` would open over a hundred modules at once, which
+ * exceeds a low file descriptor limit.
+ */
 function loadNode(): typeof NodeModule {
   const load = createRequire(import.meta.url);
   // Node.js 22.12 warns that `require` is experimental here, in lines that would break a JSON log.
@@ -166,7 +180,8 @@ function ignoreSignals(log: Log): void {
   const terminals = [0, 2].filter((fd) => isatty(fd));
   process.on('SIGHUP', (signal) => {
     if (terminals.some((fd) => !isatty(fd))) {
-      // The terminal was closed. Node.js cannot exit normally without it, so SIGHUP must end it.
+      // The terminal was closed. Node.js cannot exit normally without it, so SIGHUP must terminate
+      // the process.
       process.removeAllListeners(signal);
       process.kill(process.pid, signal);
       return;
@@ -183,7 +198,10 @@ function ignoreSignals(log: Log): void {
   }
 }
 
-/** Starts the metrics server, if there is to be one. A port in use stops the node's start. */
+/**
+ * Starts the metrics server, if a port is configured. A port that is in use aborts the node's
+ * startup.
+ */
 async function metricsOf(
   status: StatusSource,
   { metricsPort, metricsHost, data, node }: NodeConfig,
@@ -199,7 +217,8 @@ async function metricsOf(
     );
     return metrics;
   } catch (error) {
-    // If the node runs already, the advice to take another port would mislead.
+    // If the node is already running, its data folder is locked, and advice to use another port
+    // would mislead.
     const locked = await (await import('../../../src/io/level/folder-lock.js')).lockedError(data);
     if (locked) throw (await import('../../../src/replica/failure.js')).storeFailure(locked, node);
     throw new CommandFailure(
@@ -212,7 +231,10 @@ async function metricsOf(
   }
 }
 
-/** At a start, UNAVAILABLE means that the node cannot listen. Its usual advice would mislead. */
+/**
+ * During startup, UNAVAILABLE means that the node cannot listen on its address. It is reported as
+ * such, because the usual advice for that code would mislead.
+ */
 function cannotListen(cause: unknown): never {
   if (!(cause instanceof KvError) || cause.code !== 'UNAVAILABLE') throw cause;
   const message = `listen: ${cause.message}`;

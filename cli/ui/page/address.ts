@@ -1,10 +1,14 @@
-// The part of the address after `#` says what is shown: `#/keys?prefix=user/&key=user/1`.
+// The web console's router. The URL fragment selects the view and its parameters, as in
+// `#/keys?prefix=user/&key=user/1`.
 
 import { useEffect, useState } from 'preact/hooks';
 import type { ClusterOverview, KeyText } from '../api.js';
 import { keyBytes, keyText } from '../key-text.js';
 
-/** Values stay percent-encoded, because keys need not be UTF-8. An empty one counts as absent. */
+/**
+ * The parameters in the URL. Values stay percent-encoded, because keys need not be UTF-8. An empty
+ * value counts as absent.
+ */
 export type Params = Partial<
   Record<
     'token' | 'node' | 'prefix' | 'from' | 'key' | 'via' | 'level' | 'draft' | 'new' | 'tab' | 'id',
@@ -33,18 +37,19 @@ export function addressOf(view: string, params: Params = {}): string {
   return `#/${view}${pairs.length > 0 ? '?' : ''}${pairs.join('&')}`;
 }
 
-/** The current address, with some parameters changed. */
+/** Returns the current URL fragment with some parameters changed. */
 export function addressWith(changes: Params): string {
   const { view, params } = here();
   return addressOf(view, { ...params, ...changes });
 }
 
-/** Changes parameters without a new entry in the browser's history. */
+/** Changes parameters without adding an entry to the browser's history. */
 export function amend(changes: Params): void {
   history.replaceState(null, '', addressWith(changes));
   dispatchEvent(new Event('hashchange'));
 }
 
+/** Returns the current view and parameters, and re-renders the component when they change. */
 export function usePlace() {
   const [place, setPlace] = useState(here);
   useEffect(() => {

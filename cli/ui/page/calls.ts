@@ -1,3 +1,6 @@
+// The browser's client for the web console's API (../api.ts). Components use `useAction` for calls
+// that the user triggers, and `useLiveQuery` for data that must stay up to date.
+
 import { useEffect, useRef, useState } from 'preact/hooks';
 import type { Failure, CallInput, Name, CallOutput, Paced } from '../api.js';
 import { amend, here } from './address.js';
@@ -8,15 +11,16 @@ type Answer<N extends Name> =
   | { readonly data: CallOutput<N>; readonly failure?: undefined }
   | { readonly data?: undefined; readonly failure: Failure };
 
-/** What a person did, and what came of it. */
+/** A completed call that the user triggered, with its input and result. */
 export type Act = { [N in Name]: { name: N; input: CallInput<N> } & Answer<N> }[Name];
 
-/** Listeners that are called when an act has ended. */
+/** Listeners that are called after each user action. */
 export const actListeners = new Set<(act: Act) => void>();
 
 /**
- * Moves the token out of the address, so that addresses can be shown. Other tabs then have it. Any
- * site can link here with a wrong token, so it is kept only if the server takes it.
+ * Moves the access token from the URL to local storage, so that URLs are safe to show and other
+ * tabs can use the token. Any site can link here with a wrong token, so it is stored only if the
+ * server accepts it.
  */
 export async function keepToken(): Promise<void> {
   const { token } = here().params;
@@ -45,7 +49,7 @@ async function call<N extends Name>(
   }
 }
 
-/** For what a person does: it is sent once, and everything on the page is read again after it. */
+/** Provides `act`, which sends a call once, without retries. All live queries then refresh. */
 export function useAct() {
   const [isBusy, setBusy] = useState(false);
   const [failure, setFailure] = useState<Failure>();
@@ -61,21 +65,22 @@ export function useAct() {
 }
 
 export interface Live<N extends Name> {
-  /** The last success. After a change of the input it is the old one, while `isLoading` is set. */
+  /** The last successful result. While `isLoading` is set, it belongs to the previous input. */
   readonly data: CallOutput<N> | undefined;
   readonly failure: Failure | undefined;
   readonly isLoading: boolean;
 }
 
 interface Refresh<N extends Name> {
-  /** When to ask again. Undefined: only after an act, or when `fingerprint` changes. */
+  /** The delay before the next poll. Without one, only a user action or `fingerprint` refreshes. */
   readonly everyMs?: (data: CallOutput<N>) => number | undefined;
+  /** The query is repeated whenever this value changes. */
   readonly fingerprint?: string | number | undefined;
 }
 
 /**
- * Keeps the answer to a call up to date, also through failures. One call is in flight at a time,
- * and none while the page is hidden.
+ * Keeps the result of a call up to date, and retries after failures. At most one call is in flight,
+ * and none is sent while the page is hidden.
  */
 export function useLive<N extends Name>(
   name: N,
@@ -93,6 +98,7 @@ export function useLive<N extends Name>(
     let isOutdated = false;
     let isEnded = false;
     const ask = async (): Promise<void> => {
+      // If a call is already in flight, its result may be outdated, so another one follows it.
       isOutdated = isAsking;
       if (isAsking || isEnded || document.hidden) return;
       clearTimeout(timer);
@@ -107,7 +113,7 @@ export function useLive<N extends Name>(
       if (isOutdated) return againAfterRest();
       const everyMs = data ? refresh.everyMs?.(data) : RETRY_MS;
       if (everyMs === undefined) return;
-      // What is slow to answer is asked for less often.
+      // Slow calls are repeated less often.
       againAfterRest(Math.max(everyMs - tookMs, tookMs));
     };
     const again = () => void ask();

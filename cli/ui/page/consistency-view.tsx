@@ -1,3 +1,6 @@
+// The web console's Consistency view. It runs the staleness probe, and shows the latency and the
+// share of stale reads for each pair of write and read consistency levels.
+
 import { useState } from 'preact/hooks';
 import { formatItems } from '../../output/format.js';
 import type { Latency, LevelPair } from '../../admin/view-types.js';
@@ -18,6 +21,7 @@ import {
 
 const DURATIONS = ['5 s', '10 s', '30 s', '60 s'];
 const NO_NODE = { code: 'UNAVAILABLE', message: 'the probe needs a node', advice: '' };
+/** The column titles for the delays between a write and the read that checks it. */
 const DELAYS = ['Stale at once', 'after 1 ms', '10 ms', '100 ms'];
 
 const COLUMNS: readonly TableColumn<LevelPair>[] = [
@@ -123,6 +127,7 @@ function Took({ count: samples, p50Ms, p99Ms }: Latency) {
   );
 }
 
+/** Shows the percentage of reads that were stale. */
 function Share({ reads = 0, stale = 0 }: { reads?: number; stale?: number }) {
   if (reads === 0) return <span class="muted">{NONE}</span>;
   const percent = (100 * stale) / reads;

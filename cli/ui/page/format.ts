@@ -1,5 +1,8 @@
+// Formats numbers, times and messages for the web console.
+
 import { formatCount, formatMs } from '../../output/format.js';
 
+/** The placeholder for a missing value. */
 export const NONE = '–';
 
 export const count = (figure?: number | null): string =>
@@ -10,6 +13,7 @@ export function ms(figure?: number | null): string {
   return Math.abs(figure) < 100 ? formatMs(figure) : `${formatCount(figure)} ms`;
 }
 
+/** Formats a clock offset with its sign. */
 export function offset(offsetMs: number | undefined): string {
   return `${offsetMs !== undefined && offsetMs >= 0.05 ? '+' : ''}${ms(offsetMs).replace('-', '−')}`;
 }
@@ -22,13 +26,13 @@ const CLOCK = new Intl.DateTimeFormat('en-GB', {
 });
 const DAY = new Intl.DateTimeFormat('en-GB', { dateStyle: 'medium' });
 
-/** Local time, with the day unless it is today. */
+/** Formats a local time, with the date unless it is today. */
 export function time(wallMs: number): string {
   const day = DAY.format(wallMs);
   return day === DAY.format() ? CLOCK.format(wallMs) : `${day}, ${CLOCK.format(wallMs)}`;
 }
 
-/** Errors are written for a terminal, in lower case and without a full stop. */
+/** Capitalizes an error message and adds a period. Messages are written for a terminal. */
 export function sentence(text: string): string {
   return text
     .replace(/^[a-z]+(?=:? )/, (word) => word.charAt(0).toUpperCase() + word.slice(1))

@@ -1,3 +1,6 @@
+// The browser entry point of the web console. It polls the cluster overview, and renders the header
+// and the view that the URL selects.
+
 import { render, type ComponentType } from 'preact';
 import { useEffect } from 'preact/hooks';
 import { EVERY_MS } from '../api.js';

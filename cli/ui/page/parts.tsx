@@ -1,4 +1,4 @@
-// The parts that all views are made of.
+// The UI components that all views of the web console share.
 
 import type { ComponentChildren, InputHTMLAttributes } from 'preact';
 import { useState } from 'preact/hooks';
@@ -7,11 +7,12 @@ import { fromTyped, typedOf } from '../key-text.js';
 import type { Live } from './calls.js';
 import { sentence } from './format.js';
 
+/** The severity of a status, which determines its color and icon. */
 export type Tone = 'good' | 'warn' | 'bad' | 'idle';
 
 type Children = { children?: ComponentChildren };
 
-/** Each tone has a shape of its own, so that colour is never the only sign. */
+/** Each tone has its own SVG shape, so that color is never the only signal. */
 const SHAPES: Record<Tone, string> = {
   good: 'M8 1.5a6.5 6.5 0 1 0 0 13a6.5 6.5 0 0 0 0-13M5.2 8.2l2 2 3.6-4',
   warn: 'M8 2l6.5 11.5h-13zM8 6.5v3M8 11.4v.1',
@@ -41,6 +42,7 @@ interface CardProps extends Children {
   /** The name of the card for screen readers, if the title is long. */
   readonly label?: string;
   readonly note?: string | undefined;
+  /** Controls to show in the header, after the title. */
   readonly aside?: ComponentChildren;
   readonly class?: string;
 }
@@ -76,7 +78,7 @@ export function FailureNotice({ failure, children }: { failure: Failure | undefi
   );
 }
 
-/** Fills the place of content that is not there. */
+/** A placeholder for missing content. */
 export function Blank(props: { tone?: Tone; title: string } & Children) {
   return (
     <div class="blank" role="status">
@@ -96,7 +98,7 @@ export function Loading() {
   );
 }
 
-/** How failures are shown, by code. An entry without advice shows that of the failure. */
+/** How failures are shown, by code. An entry without advice uses the failure's own. */
 const TROUBLES: Readonly<Record<string, readonly [Tone, title: string, advice?: string]>> = {
   FORBIDDEN: ['idle', 'Your role does not allow this', 'For more, use another --identity.'],
   UNAUTHENTICATED: ['bad', 'The nodes do not accept this identity'],
@@ -115,7 +117,7 @@ export function Trouble({ failure }: { failure: Pick<Failure, 'code' | 'message'
   return <Blank tone={tone} title={title}>{`${sentence(failure.message)}\n${advice}`}</Blank>;
 }
 
-/** The content of a call, or why there is none. */
+/** Renders a query's data, or else its failure or a spinner. */
 export function Await<N extends Name>(props: {
   live: Live<N>;
   children: (data: CallOutput<N>) => ComponentChildren;
@@ -153,7 +155,7 @@ export function Choice<T extends string>(props: ChoiceProps<T>) {
 
 type KeyInputProps = InputHTMLAttributes & { name: KeyText; onKey: (key: KeyText) => void };
 
-/** Several texts mean the same key. The one that is being typed stays as it is. */
+/** A text field for a key. A key has several spellings, so the user's own is kept while typing. */
 export function KeyInput({ name, onKey, ...more }: KeyInputProps) {
   const [typed, setTyped] = useState('');
   return (
@@ -171,6 +173,7 @@ export function KeyInput({ name, onKey, ...more }: KeyInputProps) {
   );
 }
 
+/** A row of buttons of which exactly one is selected. */
 export function Segments<T extends string>(props: ChoiceProps<T>) {
   return (
     <div class="segments" role="group" aria-label={props.label}>
@@ -221,7 +224,7 @@ export function Table<Row>(props: { columns: readonly TableColumn<Row>[]; rows: 
   );
 }
 
-/** What the nodes have told. `children` are shown if that is nothing. */
+/** A table of rows from the nodes, with any warnings. Shows `children` if there are no rows. */
 export function Rows<Row>(
   props: Gathered<Row> & { columns: readonly TableColumn<Row>[] } & Children,
 ) {
@@ -233,7 +236,7 @@ export function Rows<Row>(
   );
 }
 
-/** For `onSubmit`: the page handles the form itself. */
+/** Wraps an `onSubmit` handler so that the browser does not submit the form itself. */
 export function submitting(handle: () => unknown) {
   return (event: Event) => {
     event.preventDefault();

@@ -1,3 +1,6 @@
+// The web console's Requests view, with tabs for the slowest requests, failed requests, the nodes'
+// logs and traces.
+
 import { useState } from 'preact/hooks';
 import { EVERY_MS, type LogRow, type RequestRow } from '../api.js';
 import { typedOf } from '../key-text.js';

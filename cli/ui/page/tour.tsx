@@ -1,3 +1,7 @@
+// The web console's guided tour, shown for a local cluster of three nodes. The user isolates a
+// node, writes a key on both sides of the network partition, heals it, and watches the replicas
+// converge.
+
 import { useEffect, useState } from 'preact/hooks';
 import type { Fault } from '../api.js';
 import { fromTyped } from '../key-text.js';
@@ -10,11 +14,12 @@ interface Step {
   readonly title: string;
   readonly text: string;
   readonly button: string;
-  /** A fault to inject, or where to go. */
+  /** What the button does: a fault to inject, or a URL to open. */
   readonly does: Fault | string;
-  /** Whether the page shows that place, and what is left to do there. */
+  /** Whether the page already shows that URL. If so, `instruction` replaces the button. */
   readonly isThere?: (params: Params) => boolean;
   readonly there?: string;
+  /** Whether a user action completes this step. */
   readonly isDoneBy: (act: Act) => boolean;
 }
 
@@ -23,6 +28,7 @@ const atKey = (params: Params) => addressOf('keys', { prefix: 'demo/', key: KEY,
 const faulted = (kind: Fault['kind']) => (act: Act) =>
   act.name === 'fault' && act.input.fault.kind === kind && !act.failure;
 
+/** Takes the ids of a node on the majority side and of the node to isolate. */
 function stepsOf(majority: string, alone: string): readonly Step[] {
   const write = (via: string, title: string, text: string): Step => ({
     title,
@@ -74,7 +80,7 @@ function stepsOf(majority: string, alone: string): readonly Step[] {
   ];
 }
 
-/** A newcomer's first minute. It only suggests what the views can do anyway. */
+/** Shows the current step. The tour only suggests actions that the views offer anyway. */
 export function Tour({ cluster, params }: ViewProps) {
   const [at, setAt] = useState(() => Number(sessionStorage.getItem('tour')));
   const { act, isBusy, failure } = useAct();

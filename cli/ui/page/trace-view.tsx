@@ -1,3 +1,6 @@
+// The Trace tab of the web console. The user sends a traced request or enters a trace id, and sees
+// the spans as a waterfall chart.
+
 import { useState } from 'preact/hooks';
 import type { RequestResult, SpanRow } from '../api.js';
 import { fromTyped, typedOf } from '../key-text.js';
@@ -20,7 +23,7 @@ import {
 
 type Operation = 'Get' | 'Put';
 
-/** A put that is only there to be traced. Its key is new, so it replaces nothing, and expires. */
+/** Builds a put whose only purpose is to be traced. It uses a new key, which soon expires. */
 const scratchPut = () => ({
   key: `demo/trace/${crypto.randomUUID().slice(0, 8)}`,
   seen: { found: false },
@@ -93,7 +96,7 @@ export function TraceView({ cluster, params }: ViewProps) {
 }
 
 function Waterfall({ id }: { id: string }) {
-  // Replicas that were not waited for end their spans later, so the trace is read a few times.
+  // Replicas that the request did not wait for finish their spans later, so poll for 5 seconds.
   const [untilMs] = useState(() => Date.now() + 5_000);
   const everyMs = () => (Date.now() < untilMs ? 1_000 : undefined);
   return (

@@ -1,15 +1,19 @@
+// The fast path of `counter.add`. When all calls that are queued for a key are counter additions,
+// `atomic.ts` sends their total to a node, which adds it to the counter. Unlike a compare-and-set,
+// this needs no read and cannot conflict with other clients.
+
 import type { Applied } from '../ordering/draft.js';
 import type { Group } from '../ordering/group.js';
 import { Add } from '../requests/requests.js';
 
-/** A change of a counter that keeps an existing expiry. */
+/** One `counter.add` call. It keeps the counter's existing expiry. */
 export interface Addition {
   readonly delta: number;
   /** Applies only if the counter has no expiry. */
   readonly ttlMs: number | undefined;
-  /** Set if a node has made the change. */
+  /** The counter's value after this addition. Set only if a node performed the addition. */
   sum?: number;
-  /** What the counter held after an earlier request, while this addition waited. */
+  /** The counter's value after an earlier request that completed while this addition was queued. */
   seen?: number;
 }
 
@@ -20,14 +24,18 @@ interface Combined {
   readonly ttlMs: number | undefined;
 }
 
-/** A counter below this size is far from an overflow, also if others add to it meanwhile. */
+/**
+ * A counter of smaller magnitude is far from overflowing, even if other clients add to it
+ * meanwhile.
+ */
 const HALF_OF_SAFE = 2 ** 52;
 
 /**
- * Sends one request with a total, which no other connection can make fail, and gives each call its
- * partial sum. Calls that do not fit stay for the next group. False if a compare-and-set must do the
- * work: the calls are not all additions, a node lacks the feature, or the key holds no counter that
- * can take them.
+ * Sends the total of a group of additions in one request, and gives each call its running sum.
+ * Calls that do not fit in the request stay queued for the next group.
+ *
+ * Returns false if the caller must fall back to compare-and-set: the calls are not all additions, a
+ * node lacks the feature, or the key does not hold a counter that can accept them.
  */
 export async function addOnNode<T extends { readonly addition: Addition | undefined }>(
   group: Group<T, Applied>,
@@ -58,12 +66,15 @@ export async function addOnNode<T extends { readonly addition: Addition | undefi
 }
 
 /**
- * How many of the additions one request can carry. A node takes no total of 0, and checks only the last
- * sum for an overflow. With one sign, that covers the partial sums too. Signs are mixed only once an
- * answer has shown that the counter is far from an overflow.
+ * Combines as many leading additions as one request can carry. Three rules limit their number:
  *
- * The first time to live counts. But adding 0 does not create a counter, so for an absent one it is the
- * first from a nonzero delta on. A request carries one time to live, so the two must be the same.
+ * - A node rejects a total of 0.
+ * - A node checks only the final sum for overflow. That covers the running sums too if all deltas
+ *   have the same sign. Signs are mixed only after a response has shown that the counter is far
+ *   from overflowing.
+ * - The first TTL applies. Adding 0 does not create a counter, however, so an absent counter gets
+ *   the first TTL at or after a nonzero delta. A request carries one TTL, so these two must be
+ *   equal.
  */
 function firstRequest(additions: readonly Addition[]): Combined {
   const seen = Math.abs(additions[0]?.seen ?? Infinity);

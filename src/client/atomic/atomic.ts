@@ -1,3 +1,7 @@
+// Implements `kv.atomic` on a single key, and `counter.add`: a read-modify-write by
+// compare-and-set. A connection queues its calls per key and runs them in groups. The callbacks of
+// a group are applied in order to an in-memory draft, and the result is stored with one write.
+
 import { latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import {
@@ -22,10 +26,16 @@ import { swap } from './swap.js';
 interface KeyUpdate extends Update {
   readonly key: Uint8Array;
   readonly keepTtl: boolean;
-  /** Set if a node can make the change instead. */
+  /**
+   * Set if the update is a counter addition, which a node can perform without a compare-and-set.
+   */
   readonly addition: Addition | undefined;
 }
 
+/**
+ * Queues `update` for the key, and resolves once its result is stored. `update` runs again after a
+ * conflict.
+ */
 export async function updateAtomically<V>(
   { connection, codec }: KeyspaceParts<V>,
   key: Uint8Array,
@@ -52,9 +62,10 @@ export async function updateAtomically<V>(
 }
 
 /**
- * Read, update, compare-and-set. If that loses, the next attempt starts at once from the value in
- * the answer. The winner has to read before its next change, so the loser comes first, and no client
- * waits for long. A group of nothing but additions needs no read, and cannot lose.
+ * Runs a group of calls: reads the key, applies their updates, and sends a compare-and-set. After a
+ * conflict, it retries immediately with the value in the response. The client that won must read
+ * before its next update, so the retry gets ahead of it and no client starves. A group that
+ * contains only additions needs no read and cannot conflict.
  */
 const SWAPS: BatchStrategy<KeyUpdate, Applied> = {
   startBatch: () => () => true,
@@ -70,7 +81,8 @@ const SWAPS: BatchStrategy<KeyUpdate, Applied> = {
       if (write === undefined) return;
       const result = await swap(group, draft.writers, key, found?.version, write).catch(
         (error: unknown) => {
-          // An expiry that has passed since the look above is refused.
+          // The node rejects a write whose expiry has passed since the draft was built. Retry, as
+          // after a conflict.
           const isRefused =
             error instanceof KvError &&
             error.code === 'INVALID_ARGUMENT' &&
@@ -85,8 +97,10 @@ const SWAPS: BatchStrategy<KeyUpdate, Applied> = {
   },
 };
 
+/** Applies the group's updates to `current`. Also returns the record that they were applied to. */
 function draftOn(group: Group<KeyUpdate, Applied>, held: Read | undefined) {
-  // A value that has expired since it was read has no expiry to keep. Other calls go by the read.
+  // A value that has expired since it was read has no TTL to keep, so a call with `keepTtl` treats
+  // it as absent. Other calls use the value as it was read. Only the first call runs in this case.
   const isExpired = hasExpired(held, group.retry.connection);
   const calls = isExpired ? group.calls.slice(0, 1) : group.calls;
   const found = isExpired && calls[0]?.task.keepTtl ? undefined : held;

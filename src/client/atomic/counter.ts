@@ -1,3 +1,5 @@
+// Implements `kv.counter`: a linearizable integer counter that is stored in one key.
+
 import { decodeCount, encodeCount } from '../../core/paxos/addition.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import type { Codec } from '../codec.js';
@@ -11,7 +13,7 @@ import { updateAtomically } from './atomic.js';
 
 const { MAX_SAFE_INTEGER, MIN_SAFE_INTEGER } = Number;
 
-/** Whole numbers, stored as decimal digits. */
+/** Encodes integers as decimal digits. */
 export const counterCodec: Codec<number> = {
   name: 'counter',
   encode: encodeCount,
@@ -22,7 +24,11 @@ export const counterCodec: Codec<number> = {
   },
 };
 
-/** Each addition is an `atomic` call, so that it shares a write with those of any other options. */
+/**
+ * Creates the counter for `key`. Each addition is an `atomic` call, so that it can share a write
+ * with concurrent additions, whatever their options. `buildPlan` resolves a call's options against
+ * the Kv's defaults.
+ */
 export function counterOf(
   kv: Kv<number>,
   key: Uint8Array,

@@ -1,3 +1,6 @@
+// Sends one compare-and-set on behalf of a group of coalesced calls. Used by `kv.atomic` and by
+// stream appends.
+
 import type { Version } from '../../core/records/version.js';
 import { asPut, type PartWrite } from '../../core/transactions/transaction.js';
 import type { CasResult } from '../linearizable.js';
@@ -7,11 +10,16 @@ import { CompareAndSet, type Reader } from '../requests/requests.js';
 import type { Call, Group } from '../ordering/group.js';
 import { expectVersion } from '../requests/expect.js';
 
+/** Returns the value in a response as a copy of its bytes, without decoding it. */
 const BYTES: Reader<Entry<Uint8Array>> = {
   read: (key, fields) => entryOf(key, new Uint8Array(fields.value), fields),
 };
 
-/** {@link Group.write} of a compare-and-set that expects this version, or else an absent key. */
+/**
+ * Stores `write` if the key has `version`, or is absent if `version` is undefined. `writers` are
+ * the calls whose changes the write contains. A conflict is recorded on the group. See
+ * {@link Group.write} for when the result is undefined.
+ */
 export async function swap<T, R>(
   group: Group<T, R>,
   writers: readonly Call<T, R>[],
@@ -20,7 +28,9 @@ export async function swap<T, R>(
   write: PartWrite,
 ): Promise<CasResult<Uint8Array> | undefined> {
   const { value, ttlMs, expiresAtMs } = asPut(write) ?? {};
-  // A write that expects a version cannot apply twice, even if the key has forgotten it.
+  // A write that expects a version cannot apply twice, even if the key's deduplication table has
+  // evicted it. It can therefore be sent as a serial request, which that table remembers only until
+  // the connection's next one.
   const own = { expect: expectVersion(version), ttlMs, expiresAtMs, inTurn: version !== undefined };
   const result = await group.write<CasResult<Uint8Array>>(
     writers,

@@ -1,3 +1,6 @@
+// Validates and encodes the items of `kv.batch` before they are sent, and converts their outcomes
+// into the results that the caller receives.
+
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { named } from '../requests/items.js';
 import type { BatchOperation, BatchResult, Entry, Written, Key } from '../options.js';
@@ -18,7 +21,10 @@ interface PreparedItem {
   readonly plan: Plan;
 }
 
-/** What is wrong here fails the whole batch, before anything is sent. */
+/**
+ * Checks an item's shape and option names. An error here fails the whole batch before anything is
+ * sent.
+ */
 export function checkItem(owner: Connection, item: BatchOperation<unknown>, index: number): void {
   checkObject(`operations[${index}]`, item);
   const { type } = item;
@@ -26,7 +32,10 @@ export function checkItem(owner: Connection, item: BatchOperation<unknown>, inde
     reportUnknown(owner, `a ${type} of a batch`, KNOWN.item[type], item);
 }
 
-/** Checks an item of a batch. Errors call it `name`. */
+/**
+ * Validates an item and encodes its key and value. An error is returned instead of thrown, so that
+ * it fails only this item. Its message refers to the item as `name`.
+ */
 export function prepareItem<V>(
   operation: BatchOperation<V>,
   name: string,
@@ -51,7 +60,10 @@ export function prepareItem<V>(
   }
 }
 
-/** What users get for each item. Those from `begun` on were never started. */
+/**
+ * Builds the caller's result for each item. Items at index `startedCount` and above were never
+ * started.
+ */
 export function batchResults<V>(
   list: readonly BatchOperation<V>[],
   results: readonly unknown[],

@@ -1,3 +1,6 @@
+// Runs the per-key operations of a bulk SDK call, such as `kv.batch` or `kv.getMany`, with bounded
+// concurrency.
+
 import { KvError } from '../../core/errors.js';
 import { ClientOperation } from '../requests/operation.js';
 import type { Outlet } from '../requests/operation.js';
@@ -6,42 +9,48 @@ import type { Backlogged } from '../ordering/backlog.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 
 /**
- * Operations of one batch in flight at a time. Enough to fill messages and group commits, few
- * enough not to overload a node.
+ * The maximum number of operations that one batch has in flight. It is large enough to fill
+ * messages and group commits, and small enough not to overload a node.
  */
 const LANES = 512;
 
-/** How the items of a batch are carried out. */
+/** Tells a `Batch` how to turn its items into operations. */
 interface ItemKind<T, R> {
   /** Whether any item may write. */
   readonly writes: boolean;
   /** If set, no operation starts after the first failure, and `run` resolves then. */
   readonly untilFailure: boolean;
-  /** Undefined for an item that sends nothing. */
+  /** Returns the item's key, or undefined if the item sends no request. */
   keyOf(item: T): Uint8Array | undefined;
-  /** Creates the operation, which reports to `outlet`. A KvError that it throws fails the item. */
+  /**
+   * Creates the item's operation, which reports to `sink`. If it throws a KvError, the item fails.
+   */
   make(item: T, outlet: Outlet<R>, index: number): ClientOperation;
 }
 
 export interface BatchOutcome<R> {
-  /** In the order of the items. Also undefined for items that were not started. */
+  /** The results in item order. The result of an item that was not started may be undefined. */
   readonly results: readonly (R | KvError | undefined)[];
-  /** The failure that came first in time. */
+  /** The failure that occurred first, which need not have the lowest index. */
   readonly firstFailure: { readonly index: number; readonly error: KvError } | undefined;
-  /** How many items were started, from the front. */
+  /** How many items were started, counting from index 0. */
   readonly begun: number;
 }
 
 /**
- * Carries out many operations, at most `LANES` at a time. Each has its own result, and its own
- * deadline counted from its start. `signal` cancels the operations in flight and starts no more.
+ * Runs one operation for each item, at most `MAX_IN_FLIGHT` at a time. Each has its own result, and
+ * its own deadline that counts from its start. `signal` cancels the operations in flight and starts
+ * no more.
+ *
+ * A batch that writes registers its unstarted items in the connection's backlog. A later call on
+ * one of their keys starts that item early, which keeps the calls on each key in order.
  */
 export class Batch<T, R> implements Outlet<R>, Backlogged {
   /** The operation of an item while it is in flight, then its result. */
   readonly #results: (ClientOperation | R | KvError | undefined)[];
   #firstFailure: BatchOutcome<R>['firstFailure'];
   #begun = 0;
-  /** The indexes of items that a later call of their key has started. */
+  /** The indexes of items that were started early because of a later call on the same key. */
   #startedEarly: Set<number> | undefined;
   #isBacklogged = false;
   #underWay = 0;
@@ -85,7 +94,10 @@ export class Batch<T, R> implements Outlet<R>, Backlogged {
     return !this.#stopped && this.#begun < this.items.length;
   }
 
-  /** Starts operations up to the limit. One that ends at once calls this again, hence the flag. */
+  /**
+   * Starts operations up to the limit, and finishes the batch when none remain. An operation that
+   * completes synchronously calls this again, so `#isStarting` guards against reentry.
+   */
   #begin(): void {
     if (this.#beginning) return;
     this.#beginning = true;

@@ -1,9 +1,9 @@
 import { rethrowWithCallerStack } from '../requests/caller-stack.js';
 
 /**
- * Iterates over the items of pages. An async generator that yields each item would do the same, but
- * creates several promises for each. This creates one, which matters for scans of hundreds of
- * thousands of items a second.
+ * The iterator that `kv.scan` returns: it flattens a stream of pages into single items. An async
+ * generator would do the same, but creates several promises per item. This class creates one, which
+ * matters for scans of hundreds of thousands of items a second.
  */
 export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
   #page: readonly P[] = [];
@@ -11,7 +11,7 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
   #isClosed = false;
   /** The number of `next` calls that wait for a page. */
   #waiting = 0;
-  /** Resolves when the last of them is answered. */
+  /** Resolves when the latest of those calls has settled. */
   #turn: Promise<void> = Promise.resolve();
 
   /** `read` turns an item into the value to return. If it throws, the iteration ends. */
@@ -32,7 +32,7 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
         return this.#failWith(error);
       }
     }
-    // The caller may call `next` again before the last call has resolved. Answer in order.
+    // The caller may call `next` again before the previous call has resolved, so queue the calls.
     this.#waiting++;
     const item = this.#turn.then(() => this.#fetch());
     const answered = (): void => void this.#waiting--;

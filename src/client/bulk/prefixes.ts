@@ -1,3 +1,6 @@
+// Counts or deletes all keys under a prefix, page by page. Both operations report progress after
+// each page, and can be resumed from a reported position.
+
 import { hexOf, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import { keyAfter, prefixEnd } from '../../core/scans/key-range.js';
@@ -11,7 +14,10 @@ import type { PrefixOptions, PrefixProgress } from '../patterns.js';
 
 type BytesKv = Kv<Uint8Array>;
 
-/** `scan` reads a range of the namespace, and returns keys that begin with `namespace`. */
+/**
+ * Counts the keys under `prefix`. `scan` takes a range relative to the namespace, but returns
+ * stored keys, which begin with `namespace`.
+ */
 export async function countPrefix(
   scan: (options: ScanOptions) => AsyncIterable<ScannedPage>,
   namespace: Uint8Array,
@@ -30,6 +36,10 @@ export async function countPrefix(
   return count;
 }
 
+/**
+ * Deletes the keys under `prefix`, except those that match `shouldSkip`, and returns how many it
+ * deleted. It is not atomic, so after a failure some keys may already be deleted.
+ */
 export async function deletePrefix(
   kv: BytesKv,
   prefix: Key,
@@ -47,7 +57,7 @@ export async function deletePrefix(
       let deleted = 0;
       for (const result of results) {
         if (!result.ok) throw result.error;
-        // A newer write has come since the scan, and stays.
+        // `shadowedBy` means that a newer write superseded the delete, so the key still exists.
         if (result.type !== 'get' && result.written.shadowedBy === undefined) deleted += 1;
       }
       return deleted;
@@ -59,6 +69,7 @@ export async function deletePrefix(
   }
 }
 
+/** Scans the keys under `prefix`, passes each page to `processPage`, and sums its results. */
 async function sumOverPages(
   kv: BytesKv,
   prefix: Key,
@@ -84,7 +95,7 @@ async function sumOverPages(
   return count;
 }
 
-/** Checks the options, and returns those for a scan of the keys that are left. */
+/** Validates the options, and returns the scan options for the keys that remain. */
 function planScan(prefix: Key, options: PrefixOptions): ScanOptions {
   const { from, onProgress, consistency = 'QUORUM', pageSize, zone, timeoutMs, signal } = options;
   if (onProgress !== undefined) checkFunction('onProgress', onProgress);
@@ -93,7 +104,10 @@ function planScan(prefix: Key, options: PrefixOptions): ScanOptions {
   return { ...range, consistency, zone, timeoutMs, signal, pageSize, keysOnly: true };
 }
 
-/** The first key to go on with. Progress of another prefix would reach keys outside this one. */
+/**
+ * Returns the key at which to resume. Rejects progress from a different prefix, which would reach
+ * keys outside this one.
+ */
 function resume(from: PrefixProgress, prefix: Uint8Array): Uint8Array {
   checkObject('from', from);
   checkInteger('from.count', from.count, 0, Number.MAX_SAFE_INTEGER);

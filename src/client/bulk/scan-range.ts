@@ -8,9 +8,9 @@ import { checkFlag, checkInteger } from '../requests/request-options.js';
 import type { ScanRange } from './scan.js';
 
 /**
- * The range of a scan under `ownPrefix`. Leaves out the stored key that equals the prefix, because
- * it would appear as an empty key. Throws INVALID_ARGUMENT if options are out of bounds or
- * contradict each other.
+ * Converts a caller's scan options into a range of stored keys, which begin with `namespacePrefix`.
+ * The range excludes the stored key that equals that prefix, because the caller would see it as an
+ * empty key. Throws INVALID_ARGUMENT if options are out of bounds or contradict each other.
  */
 export function rangeOf(ownPrefix: Uint8Array, options: ScanOptions, countOnly = false): ScanRange {
   const { prefix, gte, lt, after, reverse = false, limit, keysOnly = false, pageSize } = options;
@@ -24,14 +24,15 @@ export function rangeOf(ownPrefix: Uint8Array, options: ScanOptions, countOnly =
       ? prefixEnd(prefix === undefined ? ownPrefix : from)
       : keyBytes(ownPrefix, lt, 'lt');
   const last = keyBytes(ownPrefix, after ?? NO_BYTES, 'after');
+  // `after` resumes a scan, so it narrows the range at the end from which the scan starts.
   if (last.length > ownPrefix.length) {
     if (!reverse && compareKeys(last, from) >= 0) from = keyAfter(last);
     if (reverse && (to === undefined || compareKeys(last, to) < 0)) to = last;
   }
   return {
     gte: from.length === ownPrefix.length && from.length > 0 ? keyAfter(from) : from,
-    // To a node an empty bound means no bound. An empty `lt` must match nothing, so it becomes the
-    // lowest possible key.
+    // Nodes treat an empty bound as unbounded. An empty `lt` from the caller must match nothing, so
+    // it becomes the lowest possible key.
     lt: to?.length === 0 ? keyAfter(to) : (to ?? NO_BYTES),
     reverse: checkFlag('reverse', reverse),
     limit:

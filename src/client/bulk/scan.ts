@@ -1,3 +1,6 @@
+// The client side of a range scan. It requests pages from a node, adapts their size, prefetches the
+// next page, and verifies the records.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
@@ -19,7 +22,10 @@ import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { OperationTrace } from '../requests/tracing.js';
 
 export const DEFAULT_PAGE_SIZE = 1_000;
-/** Pages without a live key grow up to this size. Larger ones would hold up other scans. */
+/**
+ * After a page with no live keys, the page size grows up to this limit. Larger pages would delay
+ * other scans.
+ */
 const GROWN_PAGE_SIZE = 4_000;
 
 /** The range of a scan, in stored keys: they include the prefix of the namespace. */
@@ -30,7 +36,7 @@ export interface ScanRange {
   readonly reverse: boolean;
   /** Infinity for no limit. */
   readonly limit: number;
-  /** The most entries that one request may ask for, if the caller has said so. */
+  /** The maximum number of entries per request, if the caller set one. */
   readonly pageSize: number | undefined;
   readonly keysOnly: boolean;
   /** Nodes may count the keys of a page instead of sending them. They always send the last one. */
@@ -39,9 +45,9 @@ export interface ScanRange {
 
 export interface ScannedRecord {
   readonly key: Uint8Array;
-  /** The whole record, or in a scan of keys only its head: version, flags and expiry. */
+  /** The full record. In a keys-only scan, only its header: version, flags and expiry. */
   readonly record: Uint8Array;
-  /** Undefined in a scan of keys. */
+  /** The decoded record. Undefined in a keys-only scan. */
   readonly fields: RecordFields | undefined;
 }
 
@@ -52,13 +58,14 @@ export interface ScannedPage {
 }
 
 interface Page extends ScannedPage {
+  /** The continuation token for the next page. It is empty on the last page. */
   readonly token: Uint8Array;
 }
 
 /**
- * Yields the records of a range, page by page. Fetches the next page while the caller reads this
- * one. Any node can serve it, because the token holds the whole state of the scan. The plan's
- * timeout applies to each page.
+ * Yields the records of a range page by page, and fetches the next page while the caller reads the
+ * current one. Any node can serve any page, because the continuation token holds the scan's entire
+ * state. The plan's timeout applies to each page.
  */
 export async function* scanPages(
   connection: Connection,
@@ -66,15 +73,16 @@ export async function* scanPages(
   plan: Plan,
 ): AsyncGenerator<ScannedPage, void, void> {
   const { signal: callers } = plan;
-  // Cancels the page in flight. It costs as much as the rest of a short scan, so it is made only for
-  // a caller's signal, or for a page that is fetched ahead.
+  // Cancels the page in flight. Creating it costs as much as the rest of a short scan, so it is
+  // created only if the caller has a signal or a page is prefetched.
   let own: AbortController | undefined;
   if (callers !== undefined) {
     own = new AbortController();
     if (callers.aborted) own.abort(callers.reason);
     else abortWith(callers, own);
   }
-  // One node gets all pages while it is well. TCP would start slowly again on a link that has paused.
+  // A fixed hash routes all pages to one node while it is healthy. Switching nodes would repeat TCP
+  // slow start on connections that have been idle.
   const keyHash = connection.anyHash();
   const ask = (size: number, token: Uint8Array): Promise<Page> => {
     const trace = connection.tracing?.begin('scan', plan.level);
@@ -104,12 +112,14 @@ export async function* scanPages(
         size = nextSize(range.pageSize, pageSizeFor(connection), size, count, left);
         own ??= new AbortController();
         next = ask(size, token);
-        // A failure is thrown when this page is awaited. Without a handler it would end the process
-        // before that.
+        // A failure is thrown when the page is awaited. Until then, this handler prevents an
+        // unhandled rejection from ending the process.
         next.catch(() => undefined);
-        // The request leaves at the end of this turn, which the caller's work would put off.
+        // The request is sent at the end of this event loop turn. Wait for that, or the caller's
+        // work on the current page would delay it.
         await nextTurn(connection.timers);
       }
+      // A page may contain more entries than the scan's limit allows.
       yield left < 0
         ? { records: records.slice(0, left), count: count + left }
         : { records, count };
@@ -122,9 +132,10 @@ export async function* scanPages(
 }
 
 /**
- * How many entries to ask for, after a request for `asked` has found `found`. Nodes count deleted
- * and expired keys against that number, so asking only for the `left` that are missing could take a
- * round trip for each such key. After a short page, ask for what would have held twice as many.
+ * Returns how many entries to request next, after a request for `requested` entries returned
+ * `found`. Nodes count deleted and expired keys toward the page size, so requesting only the
+ * `remaining` entries could cost a round trip per such key. After a short page, it therefore
+ * requests enough to find twice the remaining entries at the same density.
  */
 function nextSize(
   given: number | undefined,
@@ -138,14 +149,20 @@ function nextSize(
   return Math.min(wanted, given ?? usual);
 }
 
-/** Pages grow with the distance. A page needs a majority, so the median distance counts. */
+/**
+ * Returns the default page size, which grows with the round-trip time. A page needs a majority of
+ * replicas, so the median round trip is used.
+ */
 export function pageSizeFor({ map }: Connection): number {
   const distances = map.nodes.filter(({ open }) => open).map(({ distanceMs }) => distanceMs);
   const middleMs = distances.sort((a, b) => a - b)[distances.length >> 1] ?? 0;
   return Math.min(DEFAULT_PAGE_SIZE * wideningAt(middleMs), MAX_SCAN_LIMIT);
 }
 
-/** Pages of two clusters would add up to keys that neither of them had. */
+/**
+ * Throws if the cluster was replaced. Mixing pages from two clusters would yield a set of keys that
+ * neither contained.
+ */
 function checkSameCluster(connection: Connection, identity: string): void {
   if (identity === connection.map.identity) return;
   const advice = 'Begin the scan again.';
@@ -181,13 +198,16 @@ async function fetchPage(
     if ('code' in checked && !unwanted.aborted) trace?.answered(checked.code);
     return checked;
   });
-  // As after a get, later versions of this connection must be above all that it has read.
+  // As after a get, the connection's later writes must have higher versions than all it has read.
   for (const { record, fields } of page.records)
     connection.observe(fields?.version ?? versionOf(record));
   return page;
 }
 
-/** Checks every record, as a get does. A head has no checksum, so only its shape is checked. */
+/**
+ * Verifies each record's checksum, as a get does. The headers of a keys-only scan have no checksum,
+ * so only their format is checked.
+ */
 export function verifiedPage(page: NodePage, keysOnly: boolean): Page | PageFailure {
   const records: ScannedRecord[] = [];
   for (const { key, record } of page.entries) {

@@ -1,9 +1,16 @@
+// Estimates the cluster's wall time on the client, from the clock readings that nodes report. The
+// SDK timestamps its writes with this estimate, so they do not depend on the local clock being
+// correct.
+
 import { medianOffset } from '../../core/clocks/clock-health.js';
 import type { Clock } from '../../io/ports/clock.js';
 
 const SAMPLES = 8;
 
-/** A wall clock that moves this much against the monotonic one was set, which voids its samples. */
+/**
+ * If the wall clock moves by more than this relative to the monotonic clock, it has jumped, and
+ * earlier samples are invalid.
+ */
 export const JUMP_MS = 50;
 
 interface Sample {
@@ -11,16 +18,17 @@ interface Sample {
   readonly roundTripMs: number;
 }
 
-/** The last measurements of one node's clock against the local one. */
+/** The latest measurements of the offset between one node's clock and the local clock. */
 export class OffsetSamples {
   #samples: Sample[] = [];
 
   /**
-   * The server read `serverWallMs` at some moment of the round trip that ended at `localWallMs`.
-   * Assuming the middle keeps the largest possible error smallest.
+   * Adds a sample. The server read `serverWallMs` at some point during the round trip that ended at
+   * `localWallMs`. Assuming the midpoint minimizes the worst-case error.
    *
-   * In a paused VM both local clocks stand still, so no jump shows that the offset has changed. Hence
-   * a measurement replaces those from which it differs by more than their errors allow.
+   * Older samples that differ from the new one by more than their combined error are dropped. This
+   * handles a paused VM, in which both local clocks stop, so that no jump reveals the changed
+   * offset.
    */
   add(serverWallMs: number, localWallMs: number, roundTripMs: number): void {
     const offsetMs = serverWallMs + roundTripMs / 2 - localWallMs;
@@ -34,11 +42,11 @@ export class OffsetSamples {
   }
 
   /**
-   * The offset from the shortest round trip, because the error is at most half a round trip
-   * (Cristian 1989); undefined without measurements.
+   * Returns the offset from the sample with the shortest round trip, because the error is at most
+   * half a round trip (Cristian 1989). Returns undefined if there are no samples.
    *
-   * An offset smaller than that error counts as 0. Clocks that follow NTP are closer to each other
-   * than one round trip between busy processes can show.
+   * An offset within that error counts as 0, because clocks that follow NTP agree more closely than
+   * a round trip between busy processes can measure.
    */
   best(): number | undefined {
     let best: Sample | undefined;
@@ -51,16 +59,21 @@ export class OffsetSamples {
 }
 
 export interface MeasuredNode {
+  /** Whether the node reports that its own clock is wrong. */
   readonly quarantined: boolean;
   readonly offsets: OffsetSamples;
 }
 
 /**
- * Estimates the wall clock of the servers: the local clock, corrected by the median offset to the
- * nodes that are not quarantined. Versions are made by this clock.
+ * The servers' estimated wall clock: the local clock plus the median offset of the nodes that are
+ * not quarantined. The offset stays 0 if the client and nodes share one clock (`isShared`), as in a
+ * test store.
  */
 export class ServerClock {
   offsetMs = 0;
+  /**
+   * Wall time minus monotonic time at the last `detectJump`. It changes when the wall clock jumps.
+   */
   #aheadMs: number;
 
   constructor(private readonly clock: Clock) {
@@ -73,8 +86,8 @@ export class ServerClock {
   }
 
   /**
-   * Updates the offset from the healthy nodes that were measured. Keeps the old one if there are
-   * none. A quarantined node reports itself that its clock is wrong.
+   * Recomputes the offset from the nodes that have samples and are not quarantined. Keeps the old
+   * offset if there are none.
    */
   update(nodes: readonly MeasuredNode[]): void {
     if (this.clock.isShared === true) return;
@@ -84,8 +97,8 @@ export class ServerClock {
   }
 
   /**
-   * Whether the local wall clock was set or the machine slept since the last call. The clocks of
-   * the nodes must then be measured again.
+   * Returns whether the local wall clock was set, or the machine slept, since the last call. If so,
+   * the nodes' clocks must be measured again.
    */
   jumped(): boolean {
     const aheadMs = this.#wallAheadMs();
@@ -96,8 +109,9 @@ export class ServerClock {
   }
 
   /**
-   * How far the local wall clock was set back since {@link jumped}. That is made up for at once. A
-   * jump ahead may be a sleep, after which the clock is right, so only the nodes can judge it.
+   * Returns how far the local wall clock was set back since the last {@link detectJump}, which is
+   * compensated immediately. A forward jump is not: it may be a sleep, after which the clock is
+   * correct, so only new samples can tell.
    */
   #setBackMs(aheadMs: number): number {
     const backMs = this.#aheadMs - aheadMs;

@@ -1,32 +1,39 @@
+// Detects that the client machine was suspended, so that the SDK notices when a lease that it
+// holds, such as a lock's, may have expired in the meantime.
+
 import type { Clock } from '../../io/ports/clock.js';
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
 import { JUMP_MS } from './server-clock.js';
 
-/** No timer tells of a sleep, so the clocks are compared this often while a lease is held. */
+/** No timer signals a sleep, so the clocks are compared at this interval while a lease is held. */
 const LOOK_MS = 100;
-/** The time that a renewal has to confirm a lease which is over by the wall clock alone. */
+/**
+ * How long after waking a renewal may take to confirm a lease that has expired by the wall clock.
+ */
 const CONFIRM_MS = 1_000;
 
 /** The lease of a lock, a job or a saga. Its times are those of a {@link SleepClock}. */
 export interface GuardedLease {
-  /** When the request was sent that last confirmed it. */
+  /** Returns the send time of the last request that confirmed the lease. */
   confirmedAtMs(): number;
   readonly lifeMs: number;
   renew(): void;
+  /** Tells the holder that the lease is lost. */
   lose(): void;
 }
 
 /**
  * A monotonic clock that also counts the time for which the machine slept.
  *
- * During a sleep, the monotonic clock and all timers stand still, while leases run out. Only the
- * wall clock shows it, by a jump ahead. That looks the same as a clock that was set, so it does not
- * end a lease: a renewal decides.
+ * During a sleep, the system's monotonic clock and all timers stop, but leases still expire. The
+ * only evidence is a forward jump of the wall clock. Setting the clock looks the same, so a jump
+ * does not end a lease by itself. It triggers a renewal, whose result decides.
  */
 export class SleepClock {
   readonly #leases = new Set<GuardedLease>();
-  /** The leases that were not confirmed since the last jump. */
+  /** The leases that have not been confirmed since the last jump. */
   #inDoubt = new Set<GuardedLease>();
+  /** Wall time minus monotonic time at the last reading. A sleep increases it. */
   #wallAheadMs = Infinity;
   #sleptMs = 0;
   #wokeAtMs = -Infinity;
@@ -37,6 +44,10 @@ export class SleepClock {
     private readonly timers: Timers,
   ) {}
 
+  /**
+   * Returns the time including sleeps. If it detects a new sleep, it schedules a renewal of all
+   * leases.
+   */
   nowMs(): number {
     const monotonicMs = this.clock.monotonicMs();
     const aheadMs = this.clock.wallMs() - monotonicMs;
@@ -51,10 +62,13 @@ export class SleepClock {
     return monotonicMs + this.#sleptMs;
   }
 
-  /** Renews the lease after each sleep, and loses it if that comes too late. Returns how to stop. */
+  /**
+   * Renews the lease after each sleep, and marks it lost if it expires without confirmation.
+   * Returns a function that stops guarding it.
+   */
   guard(lease: GuardedLease): () => void {
     this.#leases.add(lease);
-    // The machine may have slept while the lease was being taken.
+    // The machine may have slept while the lease was being acquired.
     if (lease.confirmedAtMs() < this.#wokeAtMs) {
       this.#inDoubt.add(lease);
       this.timers.turn(() => this.#inDoubt.has(lease) && lease.renew());

@@ -8,7 +8,7 @@ import {
 import type { Random } from '../../io/ports/random.js';
 
 export interface StampsOptions {
-  /** The wall clock of the servers. It may be corrected at any time, also backwards. */
+  /** Returns the servers' estimated wall time. A correction can move it in either direction. */
   readonly wallMs: () => number;
   readonly random: Random;
   /** How far the version of a healthy node may be ahead of the wall clock. */
@@ -16,22 +16,27 @@ export interface StampsOptions {
 }
 
 /**
- * Issues the versions of one connection. Each is above all earlier ones and above all versions that
- * the connection has read, except those too far ahead for a healthy node to accept.
+ * Issues the versions (hybrid logical clock timestamps plus a writer id) for one SDK connection's
+ * writes. Each is higher than all earlier ones, and than all versions that the connection has read,
+ * except those too far in the future for a healthy node to accept.
  *
- * A hybrid logical clock never goes back. If it once followed a wrong wall clock, every node would
- * refuse its versions until the others have caught up. So {@link Stamps.correct} replaces such a
- * clock by a new one.
+ * A hybrid logical clock never goes backward. If it once followed a wall clock that was too far
+ * ahead, every node would reject its versions until real time caught up.
+ * {@link VersionIssuer.resetIfTooFarAhead} therefore replaces such a clock.
  */
 export class Stamps {
   #clock: HybridClock;
-  /** The highest version read or acknowledged, but not refused. A new clock starts above it. */
+  /**
+   * The highest version that was read or acknowledged, excluding rejected ones. A replacement clock
+   * starts above it.
+   */
   #shown = ZERO_VERSION;
 
   constructor(private readonly options: StampsOptions) {
     this.#clock = this.#startAfter(ZERO_VERSION);
   }
 
+  /** Returns the version for a new write. */
   next(): Version | undefined {
     return this.#clock.stamp();
   }
@@ -63,12 +68,12 @@ export class Stamps {
   }
 
   /**
-   * Starts a clock with a new writer id. It may reach times for which the old clock has already
-   * issued versions, and the writer id keeps those apart.
+   * Creates a clock with a new writer id. It may repeat timestamps that the old clock issued, and
+   * the writer id keeps those versions distinct.
    */
   #startAfter(after: Version): HybridClock {
     const { wallMs, maxDriftMs, random } = this.options;
-    // Drawn at random and never stored, so that copies of a process do not share it.
+    // The id is random and never stored, so that copies of a process do not share it.
     const bytes = random.bytes(8);
     const writer = { hi: readU32(bytes, 0), lo: readU32(bytes, 4) };
     return new HybridClock({ wallMs, writer, maxDriftMs, after });

@@ -6,7 +6,11 @@ import type { Leader } from '../linearizable.js';
 import type { Connection } from '../connection.js';
 import { FirstOf } from '../requests/signals.js';
 
-/** The leader of the election under `key`, and then each change of it. */
+/**
+ * Implements `election.observe`. Yields the current leader of the election stored under `key`, and
+ * then each change of leader, with undefined for no leader. Ends when the caller aborts or the
+ * connection closes.
+ */
 export async function* leaders(
   kv: LeaseKv,
   connection: Connection,
@@ -17,7 +21,10 @@ export async function* leaders(
   const leaving = new FirstOf(connection.leaving, callers);
   const { signal } = leaving;
   const watch = new LeaseWatch(kv, connection, key);
-  /** The token of the leader that was reported last; empty for no leader. */
+  /**
+   * The fencing token of the last reported leader. Empty for no leader; undefined before the first
+   * report.
+   */
   let told: string | undefined;
   try {
     while (!signal.aborted) {
@@ -36,6 +43,10 @@ export async function* leaders(
   }
 }
 
+/**
+ * Reads the current leader. Returns undefined if there is none, and 'unknown' if the read was
+ * canceled or should be retried.
+ */
 async function look(
   watch: LeaseWatch,
   signal: AbortSignal,

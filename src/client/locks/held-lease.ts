@@ -1,7 +1,11 @@
 import type { Leadership, Lock } from '../linearizable.js';
 import type { Lease } from './lease.js';
 
-/** What users see of a lease. Locks and leaderships only name its end differently. */
+/**
+ * The base of the handles that `kv.lock` and `election.campaign` return to the application. It
+ * exposes the public part of a `Lease`, the object that renews a lock or leadership in the
+ * background.
+ */
 class HeldLease {
   readonly token: string;
   readonly #lease: Lease;
@@ -23,7 +27,7 @@ class HeldLease {
     return this.#lease.release();
   }
 
-  /** Ignores failures: the lease then ends when its time has passed. */
+  /** Releases the lease and ignores failures, because an unreleased lease expires after its TTL. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.release().catch(() => undefined);
   }

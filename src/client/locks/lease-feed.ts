@@ -4,18 +4,24 @@ import type { Change } from '../watch/change.js';
 import type { LeaseKv, LeaseRecord } from './lease-record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 
-/** A feed that has been silent for this long may be behind. */
+/** A watch that has delivered no event for this long may be lagging. */
 const SILENT_MS = 5_000;
 
 /**
- * Tells observers of changes of a lease. They only say when to look: a read decides who holds it.
- * So if the watch fails, as on nodes of earlier releases, callers just poll.
+ * Watches the key of a lock or election (a lease), for its holder or for an observer. Events are
+ * only a cue to check the key: a linearizable request decides who holds the lease. If the watch
+ * fails, as it does on nodes of earlier releases, callers therefore fall back to polling.
  */
 export class LeaseFeed {
   readonly #changes: AsyncIterator<Change<LeaseRecord>>;
-  /** The newest state that has come and was not yet asked for. */
+  /** The event that has arrived but that `next` has not consumed yet. */
   #news: Change<LeaseRecord> | undefined;
+  /** Aborted to wake `next` when an event arrives. */
   #arrived = new AbortController();
+  /**
+   * Whether an event is being awaited. Stays true after the watch has ended, so that it is not read
+   * again.
+   */
   #isPulling = false;
   #heardMs = -Infinity;
   #wasReset = false;
@@ -28,12 +34,19 @@ export class LeaseFeed {
     this.#changes = kv.watch({ key })[Symbol.asyncIterator]();
   }
 
-  /** Until then a change would be told. */
+  /**
+   * The monotonic time until which the watch is trusted to report changes, so that polling is
+   * unnecessary.
+   */
   get liveUntilMs(): number {
     return this.#heardMs + SILENT_MS;
   }
 
-  /** The next state after the version `known`. Undefined after `waitMs`, or for other news. */
+  /**
+   * Waits for the next event. Returns the lease's record if it is newer than the version `known`,
+   * or 'free' if the key no longer exists. Returns undefined if `waitMs` elapses or the event shows
+   * no new state.
+   */
   async next(
     known: Version | undefined,
     waitMs: number,
@@ -49,6 +62,7 @@ export class LeaseFeed {
     const wasReset = this.#wasReset;
     this.#wasReset = change.type === 'reset';
     if (change.type === 'reset') return undefined;
+    // After a reset the watch delivers the key again. If `resolved` comes first, the key is absent.
     if (change.type === 'resolved') return wasReset ? 'free' : undefined;
     if (known !== undefined && compareVersions(change.version, known) <= 0) return undefined;
     return change.type === 'put' ? change : 'free';

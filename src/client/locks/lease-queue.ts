@@ -7,9 +7,17 @@ import type { NodeState } from '../routing/node-state.js';
 import type { Connection } from '../connection.js';
 import { HUNG_MS, WAIT_MS } from '../watch/watch-part.js';
 
-/** One place in the queue that a node keeps for a lease (coordinator/watch/lock-queues.ts). */
+/**
+ * A waiter's place in the queue that a replica keeps for a lock or election
+ * (coordinator/watch/lock-queues.ts). The waiter long-polls the replica, which grants it a turn
+ * when the lock is released. A turn is advisory: it only tells the waiter when to try its
+ * compare-and-set.
+ */
 export class QueuePlace {
-  /** All calls send this ticket, so the place outlasts a lost race and the death of the node. */
+  /**
+   * Orders the waiters by arrival. Every call sends the same ticket, so the place survives a lost
+   * race for the lock and a node failure.
+   */
   readonly #ticket: Uint8Array;
   readonly #failed = new Set<NodeState>();
 
@@ -20,7 +28,10 @@ export class QueuePlace {
     this.#ticket = encodeTicket(connection.stamp());
   }
 
-  /** Waits for a turn; undefined after `mostMs`. Nodes of earlier releases have no queue. */
+  /**
+   * Waits for a turn. Returns undefined after `maxWaitMs` or if `signal` fires, and 'no queue' if
+   * no replica can provide a queue. Nodes of earlier releases have none.
+   */
   async turn(mostMs: number, signal: AbortSignal): Promise<Turn | 'no queue' | undefined> {
     const { connection } = this;
     const untilMs = connection.nowMs() + mostMs;
@@ -51,7 +62,7 @@ export class QueuePlace {
     return undefined;
   }
 
-  /** The first healthy replica, so that all waiters meet in one queue. */
+  /** Returns the key's first healthy replica, so that all waiters join the same queue. */
   #node(): NodeState | undefined {
     const { map } = this.connection;
     for (const id of map.preferenceOf(hash32(this.storedKey))) {

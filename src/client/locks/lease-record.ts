@@ -1,3 +1,6 @@
+// The storage format of locks and elections. Both are a lease: one key that names its holder, who
+// renews it with compare-and-set.
+
 import { KvError } from '../../core/errors.js';
 import { formatVersion } from '../../core/records/version.js';
 import { jsonCodec, type Codec } from '../codec.js';
@@ -7,15 +10,15 @@ import type { Entry, Key, ReadOptions } from '../options.js';
 /** The value stored under the key of a lock or an election. */
 export interface LeaseRecord {
   /**
-   * A random id of each attempt to take the lock. Must stay the first field, and `ttlMs` the
-   * second: nodes recognise locks by them (core/paxos/lock-value.ts).
+   * A random id that identifies one acquisition. It must stay the first field, and `ttlMs` the
+   * second, because nodes recognize locks by these fields (core/paxos/lock-value.ts).
    */
   readonly holder: string;
   /** If the record has not changed for this long, others may take it over. */
   readonly ttlMs: number;
   /**
-   * The version at which its holder took the lock. Absent until the first renewal: until then it is
-   * the version of the record itself.
+   * The fencing token: the version at which the holder acquired the lock. It is absent until the
+   * first renewal, because until then it is the record's own version.
    */
   readonly token?: string;
   /** How the holder describes itself to others. */
@@ -23,20 +26,22 @@ export interface LeaseRecord {
 }
 
 /**
- * Left in place of a tombstone while others wait. Newcomers then join the queue, and the key keeps
- * its ballot lease, which saves a prepare. To SDKs of all releases it is a lease that is over.
+ * The record that a holder writes instead of deleting the key when it releases a lease that others
+ * are waiting for. It makes new contenders join the queue of waiters. The key also keeps its Paxos
+ * ballot lease, which saves a prepare phase. SDKs of all releases read it as an expired lease.
  */
 export const PASSED_ON: LeaseRecord = { holder: '', ttlMs: 0 };
 
 const WEEK_MS = 7 * 86_400_000;
 
 /**
- * How long the store keeps a record. A holder may die, and waiters may leave, and a lock with the name
- * of an order is never asked for again. So each record expires.
+ * Returns the TTL with which a record is stored. Every record needs one: a holder may crash,
+ * waiters may give up, and a lock that is named after, say, an order is never requested again.
  *
- * Expiry goes by wall clocks, which must not decide when a lease is over (lease-watch.ts). So the
- * record of a holder lasts a week longer than its lease, far beyond the error of a wrong time zone.
- * Each renewal starts that time anew. An early end of {@link PASSED_ON} costs only a place in the queue.
+ * Storage TTLs depend on wall clocks, which must not decide when a lease expires
+ * (lease-observer.ts). A holder's record is therefore kept a week longer than its lease, far more
+ * than the error of a wrong time zone. Each renewal restarts that time. If {@link HANDOVER_RECORD}
+ * expires early, a waiter merely loses its place in the queue.
  */
 export function lifetimeOf(record: LeaseRecord): { readonly ttlMs: number } {
   return { ttlMs: record === PASSED_ON ? 60_000 : record.ttlMs + WEEK_MS };
@@ -54,6 +59,7 @@ export const leaseCodec: Codec<LeaseRecord> = {
   },
 };
 
+/** Returns the fencing token of the record's holder. */
 export function tokenOf({ version, value }: Entry<LeaseRecord>): string {
   return value.token ?? formatVersion(version);
 }
@@ -69,14 +75,20 @@ export interface LeaseKv extends Pick<Kv<LeaseRecord>, 'cas' | 'outcome' | 'watc
   getEntry(key: Key, options: ReadOptions & LockAgeOption): Promise<Entry<LeaseRecord> | undefined>;
 }
 
-/** Kept outside the entries, because users see those. */
+/**
+ * The ages that replicas reported. They are not a field of the entries, because applications see
+ * those.
+ */
 const lockAges = new WeakMap<Entry<unknown>, number>();
 
 export function noteLockAge(entry: Entry<unknown>, ageMs: number): void {
   lockAges.set(entry, ageMs);
 }
 
-/** For how long, at least, the record had not changed when it was read. 0 if that is not known. */
+/**
+ * Returns a lower bound, in milliseconds, on how long the record had been unchanged when it was
+ * read, or 0 if that is unknown.
+ */
 export function lockAgeOf(entry: Entry<unknown>): number {
   return lockAges.get(entry) ?? 0;
 }

@@ -1,37 +1,52 @@
+// Keeps a connection that repeatedly acquires the same lock or leadership (a lease) from starving
+// other clients. Each connection records its releases here, and checks them before it acquires a
+// lease.
+
 import type { Turn } from '../../core/watch/lock-ticket.js';
 
-/** Waiters learn of the release of a lease within this time, also without a queue. */
+/** How often a waiter polls a lease if it has no place in a node's queue of waiters. */
 export const LOOK_MS = 200;
-/** For this long, a connection without rivals takes the lease again without asking the queue. */
+/**
+ * After finding a lease uncontended, a connection may reacquire it for this long without queuing.
+ */
 const ALONE_MS = 20;
 
-/** How a lease was taken. */
+/** Describes how a lease was acquired. */
 export interface Taking {
-  /** When the request was sent that took it. */
+  /** The monotonic time at which the successful request was sent. */
   readonly sentAtMs: number;
-  /** `sentAtMs`, by the clock that counts sleep. */
+  /**
+   * The same moment by the sleep-aware clock, which keeps running while the machine is suspended.
+   */
   readonly confirmedAtMs: number;
-  /** What the queue said, if it gave a turn. */
+  /**
+   * The turn that the node's queue granted, which says whether others were waiting. Undefined if
+   * there was none.
+   */
   readonly turn: Turn | undefined;
 }
 
 interface Given {
-  /** Since when this connection has held the lease. Gaps that others cannot notice do not count. */
+  /**
+   * When this connection began holding the lease, ignoring gaps too short for polling waiters to
+   * notice.
+   */
   readonly heldSinceMs: number;
   readonly givenUpAtMs: number;
-  /** When it last seemed that nobody else wants the lease. */
+  /** When the lease last appeared to be uncontended, or -Infinity if others were waiting. */
   readonly aloneAtMs: number;
 }
 
 /**
- * Lets others take a lease that this connection takes again and again.
+ * Decides when a connection must yield a lease that it has just released.
  *
- * The holder is the first to know of its release. If it took the lease again at once, it would win
- * every time. So it joins the queue. Waiters of earlier releases poll and are in no queue: for
- * them it leaves the lease free for a moment, after holding it for long enough.
+ * The holder is the first to know about its own release, so it would always win if it reacquired
+ * the lease immediately. It therefore joins the node's queue of waiters. SDKs of earlier releases
+ * poll instead of queuing. For their sake, a connection that has held the lease for long enough
+ * leaves it free for one poll interval.
  */
 export class LeaseTurns {
-  /** The released leases by key, the oldest first. */
+  /** The recent releases by key, oldest first. */
   readonly #given = new Map<string, Given>();
 
   gaveUp(key: string, { sentAtMs, turn }: Taking, nowMs: number): void {
@@ -50,14 +65,20 @@ export class LeaseTurns {
     });
   }
 
-  /** How long to leave the lease to others. `turnMs` is how long it may be held in a row. */
+  /**
+   * Returns how long to wait before acquiring the lease again. `maxStreakMs` is how long one
+   * connection may keep reacquiring it without such a pause.
+   */
   takePauseMs(key: string, turnMs: number, nowMs: number): number {
     const last = this.#recent(key, nowMs);
     if (last === undefined) return 0;
     return nowMs - last.heldSinceMs >= turnMs ? last.givenUpAtMs + LOOK_MS - nowMs : 0;
   }
 
-  /** Whether trying at once might overtake others. */
+  /**
+   * Returns whether the connection must queue, because trying immediately might overtake other
+   * waiters.
+   */
   mustQueue(key: string, nowMs: number): boolean {
     return nowMs - (this.#recent(key, nowMs)?.aloneAtMs ?? nowMs) >= ALONE_MS;
   }

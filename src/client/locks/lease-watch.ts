@@ -6,20 +6,21 @@ import { LeaseFeed } from './lease-feed.js';
 import { LOOK_MS } from './lease-turns.js';
 
 /**
- * Finds out when a lease is over: when its record has not changed for its whole `ttlMs`.
+ * Tracks a lock or leadership (a lease) that another client holds, on behalf of a waiter or an
+ * election observer. A lease has expired when its record has not changed for a full `ttlMs`.
  *
- * No two machines' wall clocks agree, so none is used. Replicas report for how long the record had
- * been unchanged at the first look. Nodes of earlier releases do not, and then the time counts from
- * the first look.
+ * Wall clocks differ between machines, so none is used. On the first read, the replicas report how
+ * long the record has been unchanged. Nodes of earlier releases do not, and the time then counts
+ * from that read.
  *
- * The holder starts counting before it sends the record, and counts only nine tenths of the time.
- * So as long as monotonic clocks run at the same speed within a tenth, no other client takes a
+ * The holder starts counting before it sends the record, and relies on only 90% of the TTL. As long
+ * as the rates of monotonic clocks differ by less than 10%, no client can therefore take over a
  * lease that its holder still relies on.
  */
 export class LeaseWatch {
   #version: Version | undefined;
   #overAtMs = Infinity;
-  /** Undefined if the lease was last seen free or over. */
+  /** The last seen holder. Undefined if the lease was free or expired. */
   #holder: string | undefined;
   #feed: LeaseFeed | undefined;
 
@@ -29,22 +30,29 @@ export class LeaseWatch {
     private readonly key: string,
   ) {}
 
-  /** When the lease that was last seen is over, unless it is renewed. Infinity if none was held. */
+  /**
+   * The monotonic time at which the last seen lease expires unless it is renewed. Infinity if
+   * nobody held it.
+   */
   get overAtMs(): number {
     return this.#holder === undefined ? Infinity : this.#overAtMs;
   }
 
-  /** Reads the record; undefined if the lease is free. */
+  /** Reads the record. Returns undefined if the lease is free. */
   look(
     options: Pick<ReadOptions, 'signal' | 'timeoutMs'>,
   ): Promise<Entry<LeaseRecord> | undefined> {
-    // After the first look the version shows whether the record has changed.
+    // Only the first read asks for the record's age. After that, the version shows whether it has
+    // changed.
     const lockAge = this.#version === undefined;
     this.#holder = undefined;
     return this.kv.getEntry(this.key, { ...options, consistency: 'LINEARIZABLE', lockAge });
   }
 
-  /** Whether the lease is over. `found` must have been read just now. */
+  /**
+   * Updates the tracked state from `found`, which must have just been read, and returns whether the
+   * lease has expired.
+   */
   isOver(found: Entry<LeaseRecord>): boolean {
     const { version, value } = found;
     const nowMs = this.connection.nowMs();
@@ -57,7 +65,10 @@ export class LeaseWatch {
     return this.#holder === undefined;
   }
 
-  /** Waits until the lease may be free or over, or may have another holder. */
+  /**
+   * Waits until the lease may have been released, expired or changed holders. Relies on a watch of
+   * the key, and returns after a poll interval if the watch is not working.
+   */
   async changed(signal: AbortSignal): Promise<void> {
     const { connection } = this;
     const feed = (this.#feed ??= new LeaseFeed(this.kv, connection, this.key));

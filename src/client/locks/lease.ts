@@ -1,3 +1,7 @@
+// The holder's side of a lock or leadership. Both are a lease: one key that names its holder. Once
+// `acquireLease` has written that key, a `Lease` renews it with compare-and-set until it is
+// released or lost.
+
 import { KvError, type ErrorCode, type KvErrorDetails } from '../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { formatVersion, type Version } from '../../core/records/version.js';
@@ -9,51 +13,73 @@ import type { Connection } from '../connection.js';
 import { abortWith, releaseFrom } from '../requests/signals.js';
 import type { Taking } from './lease-turns.js';
 
+/** The validated options of a lock or election. */
 export interface LeaseTerms {
-  /** The name for messages, such as `lock jobs`. */
+  /** Names the lease in error messages, for example `lock jobs`. */
   readonly what: string;
   readonly key: string;
   readonly ttlMs: number;
-  /** Infinity for no limit. */
+  /** How long to wait for the lease, or Infinity for no limit. */
   readonly waitMs: number;
-  /** The time that a request to take the lease gets even if `waitMs` has elapsed. */
+  /**
+   * The minimum timeout of a request to acquire the lease. It applies even if `waitMs` has elapsed.
+   */
   readonly minRequestMs?: number;
-  /** How long this connection may keep retaking the lease before others get a chance. */
+  /**
+   * How long this connection may keep reacquiring the lease before it pauses to give others a
+   * chance.
+   */
   readonly turnMs: number;
   readonly signal: AbortSignal | undefined;
+  /** How the holder describes itself to others, such as a leader's value. */
   readonly value: string | undefined;
 }
 
-/** After these shares of the `ttlMs`, the holder renews the lease, and stops relying on it. */
+/** The holder renews the lease after this fraction of its TTL. */
 const RENEW_SHARE = 1 / 3;
+/**
+ * The holder stops relying on an unrenewed lease after this fraction of its TTL, to allow for clock
+ * drift.
+ */
 export const HOLD_SHARE = 0.9;
 const RETRY_MS = 100;
 const REPLACED_ADVICE = 'Acquire it again.';
 const TAKEN_ADVICE =
   'Stop the work that it protects. Its time ran out, or its key was deleted, as by deletePrefix.';
-/** For this time after they were seen, the waiters behind this holder count as still waiting. */
+/**
+ * Waiters that were queued when the lease was acquired are assumed to still be waiting for this
+ * long.
+ */
 const STILL_WAITING_MS = 1_000;
 /**
- * A holder watches its key, to hear at once if that is deleted. Opening a watch costs more than a
- * short lock does, so it waits this long.
+ * A holder watches its key, so that it notices a deletion immediately. Opening a watch costs more
+ * than a short-lived lock does, so the watch starts only after this delay.
  */
 const WATCH_AFTER_MS = 200;
-/** Nodes feed a limited number of watches. Further holders find out by their next renewal. */
+/**
+ * Nodes serve a limited number of watches. Beyond this many leases per connection, holders notice a
+ * deletion at their next renewal.
+ */
 const MAX_WATCHED = 256;
 
-/** A lease that is held, and renewed until it is lost or released, as by closing the connection. */
+/**
+ * A held lease. It renews itself until it is lost or released. Closing the connection releases it.
+ */
 export class Lease {
   /** The fencing token. */
   readonly token: string;
   readonly #record: LeaseRecord;
   readonly #lost = guardedController();
-  /** Ends the renewals, also one in flight. */
+  /** Aborted when the lease is released or lost. Stops the renewals, including one in flight. */
   readonly #leaving = new AbortController();
   readonly #renewing: Promise<void>;
+  /** The monotonic time at which the last successful write was sent. */
   #renewedAtMs: number;
-  /** `#renewedAtMs`, by the clock that counts sleep. */
+  /**
+   * The same moment by the sleep-aware clock, which keeps running while the machine is suspended.
+   */
   #confirmedAtMs: number;
-  /** Fires if the next renewal must not wait. */
+  /** Aborted to trigger an immediate renewal, when the lease may have been lost. */
   #doubt = new AbortController();
   readonly #stopGuard: () => void;
   readonly #cancelWatch: () => void;
@@ -105,14 +131,18 @@ export class Lease {
     this.#lost.abort(reason);
   }
 
-  /** How long the lease lasts by the monotonic clock, which does not count a sleep. */
+  /**
+   * Returns the lease's remaining time by the monotonic clock, which stops while the machine
+   * sleeps.
+   */
   #leftMs(): number {
     return this.#renewedAtMs + this.terms.ttlMs * HOLD_SHARE - this.connection.nowMs();
   }
 
   /**
-   * Counts from when the last write was sent, as the lease does. Counting from a slow answer would
-   * leave the next renewal the least time just when it needs the most.
+   * Returns the time until the next renewal. Like the lease itself, it counts from when the last
+   * write was sent. Counting from a slow response would leave the next renewal the least time just
+   * when it needs the most.
    */
   #renewalDueInMs(): number {
     const dueAtMs = this.#renewedAtMs + this.terms.ttlMs * RENEW_SHARE;
@@ -132,7 +162,10 @@ export class Lease {
     }
   }
 
-  /** The watch only says when to renew. If it fails, the renewals go on as usual. */
+  /**
+   * Triggers a renewal if the key is deleted or taken over. The renewal decides whether the lease
+   * is lost, so a failed watch does no harm.
+   */
   async #watch(): Promise<void> {
     const { watchedLeases } = this.connection;
     if (watchedLeases.size >= MAX_WATCHED) return;
@@ -206,7 +239,8 @@ export class Lease {
 
   async #release(): Promise<boolean> {
     const wasHeld = this.held;
-    // If only the wall clock says that it is over, a removal that succeeds shows that nobody took it.
+    // If only the wall clock considers the lease expired, a successful removal proves that nobody
+    // took it over.
     const wasInTime = !this.#leaving.signal.aborted && this.#leftMs() > 0;
     this.#leave();
     // A renewal in flight would change the version that the removal expects.
@@ -215,6 +249,7 @@ export class Lease {
     const isWanted =
       turn?.othersWait === true && this.connection.nowMs() - sentAtMs < STILL_WAITING_MS;
     const next = isWanted ? PASSED_ON : undefined;
+    // Whether an earlier try, whose outcome is unknown, may have removed the record.
     let mayBeRemoved = false;
     for (;;) {
       const options = { ...(next && lifetimeOf(next)), expect: { version: this.version } };
@@ -237,8 +272,9 @@ export class Lease {
 }
 
 /**
- * Many rivals can push a request out of the deduplication table of the key before its retry
- * arrives. A lease can try again all the same, because its record shows who holds it.
+ * Returns whether a request was evicted from its key's deduplication table before its retry
+ * arrived, which can happen under heavy contention. Its outcome is then unknown. A lease can safely
+ * try again anyway, because its record shows who holds it.
  */
 export function isForgotten(error: unknown): boolean {
   return error instanceof KvError && error.code === 'REFUSED' && error.outcome === 'unknown';

@@ -1,3 +1,6 @@
+// The entry point of `kv.lock`, `kv.tryLock` and `kv.election`. Locks and elections are both
+// implemented as a lease: one key that names its holder, who renews it with compare-and-set.
+
 import { invalidArgument } from '../../core/errors.js';
 import { encodeText } from '../codec.js';
 import { HeldLock, Term } from './held-lease.js';
@@ -15,10 +18,10 @@ const MIN_TTL_MS = 100;
 const MAX_LEASE_MS = 86_400_000;
 const MAX_WAIT_MS = Number.MAX_SAFE_INTEGER;
 /**
- * How long one connection may take a lease again and again before others get a chance. A leader
- * that resigns must not win again while others stand for election. Locks are often taken in quick
- * succession, and a pause each time would be slow. So a lock pauses only after this time, which
- * costs a tenth of it.
+ * How long one connection may keep reacquiring a lease before it pauses to give others a chance. A
+ * leader that resigns must not win again while others are campaigning, so it always pauses. Locks
+ * are often acquired in quick succession, and a pause each time would be slow. A lock therefore
+ * pauses only every 2 seconds, which costs about 10% of its time.
  */
 const TURN_MS = { election: 0, lock: 2_000 } as const;
 
@@ -69,6 +72,7 @@ export class Leases {
   }
 }
 
+/** Validates the options and applies the defaults. */
 function termsOf(kind: 'lock' | 'election', name: string, options: LockOptions): LeaseTerms {
   if (typeof name !== 'string' || name === '') {
     throw invalidArgument('name', 'must be a string, and not empty');

@@ -1,3 +1,10 @@
+// Acquires a lock or leadership. Both are a lease: one key that names its holder.
+//
+// 1. Wait for a local permit, which limits how many callers of this connection compete for the key.
+// 2. Try to write the holder's record with a compare-and-set.
+// 3. If the lease is held, wait in a replica's queue of waiters until it grants a turn or the lease
+//    expires, and go back to step 2. Poll if no queue is available.
+
 import { latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
@@ -13,24 +20,33 @@ import type { Connection } from '../connection.js';
 import { Permit } from '../../core/load/window.js';
 import { FirstOf } from '../requests/signals.js';
 
-/** A lease is only used if its answer came within this share of its `ttlMs`. */
+/** An acquired lease is used only if the response arrived within this fraction of its TTL. */
 const IN_TIME_SHARE = 0.5;
-/** The least time for a request to take the lease, so that a short `waitMs` misses no free one. */
+/**
+ * The minimum timeout of the compare-and-set, so that a short `waitMs` can still acquire a free
+ * lease.
+ */
 const MIN_TAKE_MS = 500;
-/** The least time for a read of a lease that others hold. */
+/** The minimum timeout for reading a lease that another client holds. */
 const MIN_LOOK_MS = 50;
-/** The replica with the queue may have missed a release. So a waiter looks itself this often. */
+/**
+ * The replica that keeps the queue may miss a release, so a waiter reads the key itself this often.
+ */
 const TRUST_QUEUE_MS = 10_000;
 
 const WAIT_ADVICE = 'Wait for longer, or try again later.';
 const TOO_SLOW = 'Responses take more than half of its time to live, so it needs a longer ttlMs.';
 
-/** Others hold the lease or wait for it, for longer than the caller wants to wait. */
+/**
+ * Thrown if other clients hold or are queued for the lease for longer than the caller is willing to
+ * wait.
+ */
 export class HeldByOthers extends KvError {}
 
 /**
- * Waits until the lease is free or over, and takes it. Rejects with TIMED_OUT, with CANCELLED, with
- * UNAVAILABLE if the connection is closed, or with a failure that waiting cannot cure.
+ * Waits until the lease is free or expired, and acquires it. Rejects with TIMED_OUT, with
+ * CANCELLED, with UNAVAILABLE if the connection is closed, or with any error that retrying cannot
+ * fix.
  */
 export function takeLease(kv: LeaseKv, connection: Connection, terms: LeaseTerms): Promise<Lease> {
   connection.checkOpen();
@@ -50,14 +66,16 @@ export function takeLease(kv: LeaseKv, connection: Connection, terms: LeaseTerms
   });
 }
 
-/** One attempt to take a lease, until it is taken or given up. */
+/** The state of one call to {@link acquireLease}. */
 class Attempt {
   readonly #record: LeaseRecord;
   readonly #watch: LeaseWatch;
   readonly #startMs: number;
-  /** The last request that may have taken the lease without this attempt using it. */
+  /**
+   * The id of the last request that may have acquired the lease without the caller receiving it.
+   */
   #unknownRequestId: string | undefined;
-  /** Undefined until it has to wait. */
+  /** The place in the replica's queue. Undefined until this caller has to wait. */
   #place: QueuePlace | undefined;
   #turn: Turn | undefined;
 
@@ -74,8 +92,9 @@ class Attempt {
   }
 
   /**
-   * Each waiter in the cluster's queue keeps a call open, and begins with a round that it loses. A
-   * crowd of them would slow the holder down. So most waiters of one connection wait here.
+   * Waits for a local permit, and then acquires the lease. Each waiter in the replica's queue keeps
+   * a call open and starts with a failed Paxos round, so a large number of them would slow down the
+   * holder. Most of a connection's waiters therefore wait locally.
    */
   async waitInLine(): Promise<Lease> {
     const { connection } = this;
@@ -86,7 +105,8 @@ class Attempt {
     connection.leaseLines.enter(line, permit, this.#startMs);
     try {
       if (permit.state === 'waiting') {
-        // The ticket is drawn now, so that waiters of other connections do not overtake it.
+        // Take a queue ticket now, so that later waiters of other connections do not overtake this
+        // one.
         this.#place = new QueuePlace(connection, this.kv.storedKey(key));
         await connection.waitFor(permit, permit.deadlineMs, this.leaving);
       }
@@ -104,8 +124,8 @@ class Attempt {
     const { key, turnMs } = this.terms;
     const { leaseTurns } = this.connection;
     await this.#pause(leaseTurns.takePauseMs(key, turnMs, this.#startMs));
-    // The lease is probably free at first, so try to take it. Later a read is cheaper than a
-    // compare-and-set, which the key remembers even if it loses.
+    // The lease is probably free, so start with a compare-and-set. Later tries read first, which is
+    // cheaper: the key's deduplication table records even a failed compare-and-set.
     let expect: Expect<LeaseRecord> | undefined = 'absent';
     if (this.#place !== undefined || leaseTurns.mustQueue(key, this.connection.nowMs()))
       expect = (await this.#queue(0)) ?? expect;
@@ -130,8 +150,9 @@ class Attempt {
   }
 
   /**
-   * Waits for a turn, and returns what the key probably holds then. Undefined if it is time to look
-   * without a turn; that is after `pollMs` if there is no queue.
+   * Waits for a turn in the replica's queue, and returns what the key probably holds at that point.
+   * Returns undefined if no turn was granted and the caller should read the key. Without a queue,
+   * that happens after `pollMs`.
    */
   async #queue(pollMs: number): Promise<Expect<LeaseRecord> | undefined> {
     this.#place ??= new QueuePlace(this.connection, this.kv.storedKey(this.terms.key));
@@ -145,9 +166,9 @@ class Attempt {
   }
 
   /**
-   * Releases a lease that was taken but is not used. Otherwise others would have to wait for its
-   * whole `ttlMs`. Asking for the outcome first makes sure that the request cannot take the lease
-   * later.
+   * Releases the lease if a request acquired it but the caller never received it. Otherwise other
+   * clients would have to wait for its full TTL. Resolving the request's outcome first ensures that
+   * the request cannot acquire the lease later.
    */
   async giveBack(): Promise<void> {
     if (this.#unknownRequestId === undefined) return;
@@ -158,7 +179,9 @@ class Attempt {
     await this.kv.cas(key, { expect: { version: found.version } }, undefined);
   }
 
-  /** Takes the lease; undefined if others hold it. */
+  /**
+   * Tries to acquire the lease with compare-and-set. Returns undefined if another client holds it.
+   */
   async #take(first: Expect<LeaseRecord>): Promise<Lease | undefined> {
     const { key, ttlMs, minRequestMs = 0 } = this.terms;
     const minMs = Math.max(minRequestMs, MIN_TAKE_MS);
@@ -180,7 +203,7 @@ class Attempt {
         const taking = { sentAtMs, confirmedAtMs, turn: this.#turn };
         return new Lease(this.kv, this.connection, this.terms, this.#record, version, taking);
       } else {
-        // The answer came so late that little of the lease's time is left. Take it again.
+        // The response arrived so late that little of the TTL remains. Write the record again.
         this.#unknownRequestId = result.requestId;
         if (wasLate && this.#leftMs <= 0) throw new KvError('TIMED_OUT', TOO_SLOW);
         wasLate = true;
@@ -191,15 +214,18 @@ class Attempt {
     return undefined;
   }
 
-  /** What the compare-and-set must expect to take the lease; undefined if others hold it. */
+  /**
+   * Returns what a compare-and-set must expect to acquire the lease, or undefined if the caller
+   * must wait.
+   */
   #toTake(found: Entry<LeaseRecord> | undefined): Expect<LeaseRecord> | undefined {
     if (found === undefined) return 'absent';
-    // The lease was passed on to another waiter. Whoever has no time to queue takes it all the
-    // same.
+    // A handover record means that the lease was released to a queued waiter, so join the queue. A
+    // caller that has no time to queue acquires the lease anyway.
     const canQueue = this.#place === undefined && this.#leftMs > MIN_LOOK_MS;
     if (canQueue && found.value.holder === PASSED_ON.holder) return undefined;
-    // An earlier request took the lease although it seemed to fail. Take it again, so that the
-    // start of its time is known.
+    // If the record is this caller's own, an earlier request succeeded although it appeared to
+    // fail. Write it again, so that the start of its TTL is known.
     return this.#isOwn(found) || this.#watch.isOver(found) ? { version: found.version } : undefined;
   }
 
@@ -211,7 +237,10 @@ class Attempt {
     return this.#startMs + this.terms.waitMs - this.connection.nowMs();
   }
 
-  /** A request ends with the wait, and early enough that its answer is still of use. */
+  /**
+   * Returns options that end a request with the wait, but no sooner than `minTimeoutMs`. The
+   * timeout never exceeds the time for which the lease could be relied on.
+   */
   #within(leastMs: number): { readonly signal: AbortSignal; readonly timeoutMs: number } {
     const mostMs = Math.min(this.terms.ttlMs * HOLD_SHARE, MAX_TIMEOUT_MS);
     return {

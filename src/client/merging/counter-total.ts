@@ -1,3 +1,7 @@
+// Reads a merging (CRDT) counter. Each connection that adds to the counter writes its own sum to a
+// separate key, called a shard. The counter's value is the sum of all shards plus the `total` key,
+// into which readers compact abandoned shards.
+
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { compareVersions, ZERO_VERSION } from '../../core/records/version.js';
 import { counterCodec } from '../atomic/counter.js';
@@ -7,37 +11,43 @@ import type { Entry } from '../options.js';
 import type { Connection } from '../connection.js';
 import type { PatternContext } from '../pattern-context.js';
 
-/** A connection never writes again to a share that it has not written for this long. */
+/** A connection never writes to a shard again after leaving it idle for this long. */
 export const ABANDONED_AFTER_MS = 600_000;
-/** Readers wait much longer, to allow for retries and for clocks that differ. */
+/** Readers wait much longer before they compact a shard, to allow for retries and clock skew. */
 const JOINED_AFTER_MS = 3_600_000;
-/** How many shares one read joins. */
+/** A read compacts shards only if at least this many are abandoned. */
 const FEWEST = 16;
 const MOST = 256;
-/** A replica may be away, or the role may only read. That must not slow down every read. */
+/**
+ * Compaction fails if a replica is down or the client's role is read-only. That must not slow down
+ * every read.
+ */
 const PAUSE_AFTER_FAILURE_MS = 60_000;
-/** Sorts after the keys of shares, which are hexadecimal. */
+/** Sorts after the keys of the shards, which are hexadecimal. */
 const TOTAL = 'total';
 
-/** The shares that were joined. */
+/** The stored result of compaction. */
 interface Total {
   readonly sum: number;
-  /** The keys of shares that `sum` includes, and that may still exist. */
+  /**
+   * The keys of compacted shards that may not have been deleted yet. `sum` already includes them.
+   */
   readonly joined: readonly string[];
 }
 
+/** When each connection may next try to compact. */
 const pausedUntilMs = new WeakMap<Connection, number>();
 
 /**
- * Adds up a merging counter, and joins abandoned shares so that their keys do not pile up. A join
- * has three steps, and whoever comes next finishes one that was interrupted:
+ * Returns the counter's value, and compacts abandoned shards so that their keys do not accumulate.
+ * Compaction has three steps. If it is interrupted, the next one finishes it.
  *
- * 1. A compare-and-set adds the shares to the total, and names them there.
- * 2. When all replicas have that total, the shares are deleted on all replicas.
- * 3. A compare-and-set removes their names.
+ * 1. A compare-and-set adds the shards to the total and lists their keys in it.
+ * 2. Once all replicas have that total, the shards are deleted on all replicas.
+ * 3. A compare-and-set clears the list.
  *
- * So a reader on any replica counts each share once, if the total is the same before and after
- * its scan.
+ * A reader on any replica therefore counts each shard exactly once, provided that the total is the
+ * same before and after its scan.
  */
 export async function readCounter({ kv, connection, timeoutMs }: PatternContext): Promise<number> {
   const untilMs = connection.nowMs() + timeoutMs;
@@ -64,7 +74,7 @@ export async function readCounter({ kv, connection, timeoutMs }: PatternContext)
 async function tryToJoin(totals: Kv<Total>, connection: Connection): Promise<void> {
   if (connection.nowMs() < (pausedUntilMs.get(connection) ?? 0)) return;
   try {
-    // The last write of a share may be on one replica only.
+    // Use ALL, because the last write to a shard may have reached only one replica.
     await join(totals.with({ consistency: 'ALL' }), connection);
   } catch (error) {
     if (!(error instanceof KvError)) throw error;
@@ -85,7 +95,7 @@ async function join(kv: Kv<Total>, connection: Connection): Promise<void> {
     const expect = before ? { version: before.version } : 'absent';
     await kv.cas(TOTAL, { expect }, { sum, joined });
   }
-  // A read at ALL answers only what all replicas have.
+  // A read at ALL returns only a value that all replicas have.
   const total = await kv.getEntry(TOTAL);
   if (total === undefined) return;
   await Promise.all(total.value.joined.map((key) => kv.delete(key)));
@@ -100,6 +110,7 @@ function isOld({ version }: Entry<number>, connection: Connection): boolean {
   return connection.wallMs() - version.wallMs > JOINED_AFTER_MS;
 }
 
+/** Returns `sum`, or throws if it is not a safe integer. */
 export function exact(sum: number): number {
   if (Number.isSafeInteger(sum)) return sum;
   throw invalidArgument('sum', 'is beyond the whole numbers that JavaScript represents exactly');

@@ -8,13 +8,17 @@ import { ABANDONED_AFTER_MS, exact, readCounter } from './counter-total.js';
 import { partlyDone, type PatternContext } from '../pattern-context.js';
 import type { MergingCounter } from './merging-types.js';
 
-/** Beyond this, a connection forgets its least recently used share, and later begins a new one. */
+/**
+ * Beyond this many counters, a connection forgets its least recently used shard. It starts a new
+ * one if needed.
+ */
 const MAX_SHARES = 10_000;
 const sharesByConnection = new WeakMap<Connection, Map<string, Share>>();
 
 /**
- * A state-based counter (Shapiro et al. 2011). Of two writes to a key the store keeps one. So each
- * connection writes the sum of its own additions to a key of its own, and a read adds all of them.
+ * Implements `kv.mergingCounter`, a state-based CRDT counter (Shapiro et al. 2011). The store keeps
+ * only the last of two writes to a key. Each connection therefore writes the sum of its own
+ * additions to a key of its own, called a shard, and a read adds up all shards.
  */
 export function mergingCounterOn(context: PatternContext): MergingCounter {
   const kv = context.kv.withCodec(counterCodec);
@@ -38,14 +42,20 @@ function shareOf({ connection, id }: PatternContext, kv: Kv<number>): Share {
   return share;
 }
 
-/** One connection's part of a counter. It has one write in flight; additions join the next. */
+/**
+ * One connection's shard of a counter. At most one write is in flight, and additions that arrive
+ * meanwhile are combined into the next one.
+ */
 class Share {
   #key: string;
   #sum = 0;
-  /** At least the version of every write to the key. */
+  /** An upper bound on the versions of all writes to the key. */
   #highest = ZERO_VERSION;
+  /** The sum of the additions that the next write will include. */
   #waiting = 0;
+  /** The next write, until it starts. */
   #next: Promise<void> | undefined;
+  /** Resolves when all writes scheduled so far have ended. */
   #idle: Promise<void> = Promise.resolve();
 
   constructor(
@@ -69,6 +79,7 @@ class Share {
     this.#waiting = 0;
     this.#next = undefined;
     const idleMs = this.connection.wallMs() - this.#highest.wallMs;
+    // Readers compact and delete idle shards, so an idle one must not be written again.
     if (idleMs > ABANDONED_AFTER_MS) this.#beginAnew();
     while (!(await this.#replace(exact(this.#sum + delta)))) this.#beginAnew();
   }
@@ -79,13 +90,16 @@ class Share {
     this.#highest = ZERO_VERSION;
   }
 
-  /** False if the clock was set back, so that the earlier sum stays and a new key is needed. */
+  /**
+   * Stores the shard's new sum. Returns false if the write lost to an earlier one because the clock
+   * was set back. The earlier sum then remains, and the caller needs a new key.
+   */
   async #replace(sum: number): Promise<boolean> {
     try {
       return this.#wrote(sum, (await this.kv.put(this.#key, sum)).version);
     } catch (error) {
       if (!(error instanceof KvError) || error.outcome === 'none') throw error;
-      // Readers may have seen this sum, so later ones include it.
+      // The outcome is unknown. Readers may have seen this sum, so later sums must include it.
       this.#wrote(sum, error.version ?? this.connection.stamp());
       throw partlyDone(error, 'It counts once or not at all. Adding it again may count it twice.');
     }

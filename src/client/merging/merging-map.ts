@@ -7,13 +7,14 @@ import { partlyDone, type PatternContext } from '../pattern-context.js';
 import type { MergingMap, MergingSet } from './merging-types.js';
 
 /**
- * An observed-remove map (Shapiro et al. 2011). Each write has a key of its own, `"FIELD"/TAG`,
- * which is written once and later deleted. So no two writes conflict, and the repair of replicas
- * is the merge: all tags of both sides, without those that either side has deleted.
+ * Implements `kv.mergingMap`, an observed-remove CRDT map (Shapiro et al. 2011). Each `set` creates
+ * a new key, `"FIELD"/TAG` with a random tag, and deletes the keys that it observed for that field.
+ * A key is written only once, so writes never conflict. Ordinary replica repair performs the merge:
+ * it keeps the keys of both sides, except those that either side has deleted.
  */
 export function mergingMapOn<T>({ kv: keys, connection }: PatternContext): MergingMap<T> {
   const kv = keys.withCodec(json<T>());
-  /** The highest version is last. */
+  /** Scans the entries under `prefix`, and returns them in ascending version order. */
   const observe = async (prefix?: string): Promise<Entry<T>[]> => {
     const entries: Entry<T>[] = [];
     for await (const entry of kv.scan({ prefix })) entries.push(entry);
@@ -39,6 +40,7 @@ export function mergingMapOn<T>({ kv: keys, connection }: PatternContext): Mergi
   };
 }
 
+/** Implements `kv.mergingSet` as a map whose fields are the members. */
 export function mergingSetOn(context: PatternContext): MergingSet {
   const map = mergingMapOn<true>(context);
   return {
@@ -49,7 +51,10 @@ export function mergingSetOn(context: PatternContext): MergingSet {
   };
 }
 
-/** The field is quoted, so that none is the prefix of another. */
+/**
+ * Returns the prefix of a field's keys. The field is quoted, so that no field's prefix matches
+ * another field.
+ */
 function tagsOf(field: string): string {
   encodeText('field', field);
   return `${JSON.stringify(field)}/`;

@@ -1,3 +1,6 @@
+// The public interfaces of the merging types: conflict-free replicated data types (CRDTs) that
+// `kv.mergingCounter`, `kv.mergingSet` and `kv.mergingMap` return.
+
 /** A CRDT counter that clients update without coordination. It cannot enforce a limit. */
 export interface MergingCounter {
   /**

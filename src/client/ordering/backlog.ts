@@ -1,21 +1,26 @@
 import { hash32 } from '../../core/records/hash.js';
 
-/** A batch that writes, and has items that it has not started yet. */
+/** A batch of writes (`kv.batch` or `kv.putMany`) that has not started all its items yet. */
 export interface Backlogged {
-  /** The keys of those items, by their index. */
+  /** Returns the index and key of each item that has not started. */
   unstartedKeys(): Iterable<readonly [index: number, key: Uint8Array]>;
   /** Starts an item ahead of its turn. Does nothing if the batch has stopped. */
   startEarly(index: number): void;
 }
 
 /**
- * A large batch starts its items little by little, but they were all called at once. So a later call
- * first starts the items that have its key.
+ * Keeps later calls on a key from overtaking the items of an earlier batch.
+ *
+ * A large batch starts its items gradually, but for the per-key ordering guarantee they all count
+ * as called when the batch was. So every later call first uses {@link Backlog.startBefore} to start
+ * the pending batch items that have its key. There is one Backlog per connection.
  */
 export class Backlog {
-  /** Batches whose items are not in `#items` yet. They are put there only if another call comes. */
+  /**
+   * Batches whose items are not in `#items` yet. Indexing is deferred until another call needs it.
+   */
   readonly #unlisted = new Set<Backlogged>();
-  /** By the hash of their key, in the order of their calls. */
+  /** The items that have not started, by key hash and in call order. */
   readonly #items = new Map<number, { readonly batch: Backlogged; readonly index: number }[]>();
 
   get isEmpty(): boolean {
@@ -26,7 +31,7 @@ export class Backlog {
     this.#unlisted.add(batch);
   }
 
-  /** Called when the batch starts no more items. */
+  /** Removes a batch that will start no more items. */
   delete(batch: Backlogged): void {
     if (this.#unlisted.delete(batch)) return;
     for (const [, key] of batch.unstartedKeys()) {
@@ -37,13 +42,17 @@ export class Backlog {
     }
   }
 
-  /** Starts the items that come before a call of `key`, or before the item at `index` of `batch`. */
+  /**
+   * Starts the pending items that have `key`. If the caller is itself an item, identified by
+   * `batch` and `index`, starts only the items before it.
+   */
   startBefore(key: Uint8Array, batch?: Backlogged, index?: number): void {
     const unlisted = this.#unlisted;
+    // A batch starts its own items in order, so no index is needed if it is the only batch.
     if (unlisted.size > 1 || (unlisted.size === 1 && !(batch && unlisted.has(batch)))) this.#list();
     if (this.#items.size === 0) return;
     const hash = hash32(key);
-    // Looked up anew each time: starting an item may end its batch.
+    // Look the list up again each time, because starting an item may end and remove its batch.
     for (let items; (items = this.#items.get(hash));) {
       const item = items.shift();
       if (items.length === 0) this.#items.delete(hash);

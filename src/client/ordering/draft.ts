@@ -1,3 +1,9 @@
+// The in-memory step of write coalescing. Concurrent `atomic` calls on the same keys run as a
+// group: the keys are read once, a `Draft` applies each call's callback to the result of the
+// previous one, and the final values are stored with one conditional write.
+//
+// Keys are identified by *names*, which are their bytes as Latin-1 strings.
+
 import { compareVersions, versionBelow, type Version } from '../../core/records/version.js';
 import {
   asPut,
@@ -9,53 +15,67 @@ import type { Connection } from '../connection.js';
 import { FUNCTIONS_MS } from '../tuning.js';
 import type { Call, Group } from './group.js';
 
-/** Until when the functions of a connection may run in this pass of the event loop. */
+/** For each connection, the end of the time slice for callbacks in this event loop turn. */
 const functionsUntilMs = new WeakMap<Connection, number>();
 
-/** What keys hold, in their order; undefined where one is absent. */
+/** The values of an update's keys, in the order of its `names`. Undefined for an absent key. */
 export type Held = readonly (ValueWithExpiry | undefined)[];
 
-/** A change of keys by what they hold. */
+/** One call's read-modify-write of one or more keys. */
 export interface Update {
   readonly names: readonly string[];
-  /** Whether all changed keys must get one version. Then no later call may replace only some. */
+  /**
+   * Whether all changed keys must get the same version. If so, a later call in the same draft must
+   * overwrite either all of them or none.
+   */
   readonly needsOneVersion?: boolean;
-  /** A write for each key; undefined leaves it alone. May run many times, and must not change `held`. */
+  /**
+   * Computes a write for each key, or undefined to leave the key unchanged. It may run many times,
+   * and must not modify `values`.
+   */
   change(held: Held): readonly (PartWrite | undefined)[];
 }
 
+/** The versions that an update reports to its caller. */
 export interface Applied {
-  /** The lowest version of the keys that it has changed; undefined if there are none. */
+  /** The lowest new version among the changed keys, or undefined if none changed. */
   readonly version: Version | undefined;
-  /** By key, after the update; undefined if it was absent and still is. */
+  /** Each key's version after the update, or undefined if the key was absent and still is. */
   readonly versions: (Version | undefined)[];
 }
 
-/** What a key held when it was read. */
+/** The value and version that a read found. */
 export type Read = ValueWithExpiry & { readonly version: Version };
 
-/** A change of a key, by the writer at this index. */
+/** A write to one key. `writer` is the index in `Draft.writers` of the call that made it. */
 interface Step {
   readonly write: PartWrite;
   readonly writer: number;
 }
 
 /**
- * The updates of a group, applied one after another to one read, and not yet stored. Once there is a
- * change, later calls have seen what may never be stored. So even if they throw or change nothing,
- * they end only with {@link Draft.stored}.
+ * The combined effect of a group's updates, which has not been stored yet.
+ *
+ * Calls that come before the first change complete immediately. Every later call has seen values
+ * that may never be stored, so it completes only in {@link Draft.completeCalls}, even if it threw
+ * or changed nothing.
  */
 export class Draft<T extends Update> {
   /** The calls that change something. */
   readonly writers: Call<T, Applied>[] = [];
-  /** The names on which the results depend. */
+  /** The keys that the calls' results depend on, whose versions the write must check. */
   readonly names = new Set<string>();
+  /** The latest write to each changed key. */
   readonly #last = new Map<string, Step>();
+  /** One function per applied call, which resolves or rejects it given the stored version. */
   readonly #endings: ((version: Version | undefined) => void)[] = [];
-  /** Whether any of the writers needs one version. */
+  /** Whether any of the writers has `needsOneVersion`. */
   #needsOneVersion = false;
 
-  /** Runs `make`, which calls the users' functions, in a turn that has time left for them. */
+  /**
+   * Runs `build`, which invokes application callbacks. If callbacks have used up this event loop
+   * turn's time slice, it first waits for a later turn.
+   */
   static async inTime<D>(connection: Connection, make: () => D): Promise<D> {
     while (connection.nowMs() > (functionsUntilMs.get(connection) ?? Infinity))
       await nextTurn(connection.timers);
@@ -66,7 +86,10 @@ export class Draft<T extends Update> {
     return make();
   }
 
-  /** Takes calls until their time is used up, or their new values would exceed `maxBytes`. */
+  /**
+   * Applies `calls` in order to the values in `read`. Stops when the time slice ends, or at a call
+   * that does not fit, for example because the new values would exceed `maxBytes`.
+   */
   constructor(
     { retry: { connection } }: Group<T, Applied>,
     calls: readonly Call<T, Applied>[],
@@ -90,11 +113,12 @@ export class Draft<T extends Update> {
     return this.#last.get(name)?.write;
   }
 
-  /** Ends the calls: the changes were stored under this version. */
+  /** Completes the applied calls, once their changes have been stored under `version`. */
   stored(version: Version | undefined): void {
     for (const end of this.#endings.splice(0)) end(version);
   }
 
+  /** Runs one call's update. Returns false if the call must wait for a later draft. */
   #apply(call: Call<T, Applied>, maxBytes: number): boolean {
     const { task, scope } = call;
     const { names } = task;
@@ -140,14 +164,16 @@ export class Draft<T extends Update> {
   }
 
   /**
-   * A value that a later call has replaced must not get the stored version: a compare-and-set that
-   * expects it would undo the later change. It gets one just below, which the key never holds.
+   * Returns the version to report for a write. If a later call has overwritten it, it must not get
+   * the stored version, because a compare-and-set that expects that version would undo the later
+   * change. It gets a version just below, which the key never actually has.
    */
   #versionOf(name: string, step: Step, stored: Version): Version {
     if (step === this.#last.get(name)) return stored;
     return versionBelow(stored, this.writers.length - 1 - step.writer);
   }
 
+  /** Returns the total size of the draft's new values if `writes` were added. */
   #bytesWith(names: readonly string[], writes: readonly (PartWrite | undefined)[]): number {
     let bytes = writes.reduce((sum, write) => sum + (asPut(write)?.value.length ?? 0), 0);
     for (const [name, { write }] of this.#last)

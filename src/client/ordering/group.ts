@@ -1,3 +1,8 @@
+// Write coalescing. Calls such as `atomic` and transactions wait in per-key queues (key-queues.ts),
+// and adjacent compatible calls are taken off as a group that shares its reads and one write.
+// `QueuedCall` tracks one caller's deadline, cancellation and result. `CallGroup` runs the shared
+// requests, and a `BatchStrategy` supplies the logic for each kind of call.
+
 import { AsyncResource } from 'node:async_hooks';
 import { KvError } from '../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
@@ -16,33 +21,45 @@ import { SWEEP_MS } from '../tuning.js';
 const OVERLOAD_ADVICE =
   'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.';
 
-/** How calls whose tasks have the type `T` are carried out together. */
+/**
+ * Defines which calls can be grouped, and how to execute a group. `T` is the task that describes a
+ * call's work, and `R` is its result.
+ */
 export interface BatchStrategy<T, R> {
-  /** Whether a group needs a permit from the commit window of its connection. */
+  /** Whether a group is a transaction commit, which needs a permit from `connection.commits`. */
   readonly isCommit?: boolean;
   /**
-   * Begins a group with `first`. The returned function is asked for each further task, and counts
-   * the task in if it fits.
+   * Starts a group with `first`. The returned function is called for each following task. If the
+   * task fits, the function accounts for it and returns true.
    */
   startBatch(first: T): (next: T) => boolean;
-  /** Ends calls, or throws. Calls that it leaves open stay in their queues, for the next group. */
+  /**
+   * Executes a group and completes its calls, or throws. Calls that it does not complete stay in
+   * their queues and are retried in the next group.
+   */
   run(group: Group<T, R>): Promise<void>;
 }
 
-/** One call of the user. It waits in the queues of its keys, and ends at its own deadline and by its own signal. */
+/**
+ * One application call. It waits in the queue of each of its `names` (usually keys, as Latin-1
+ * strings), and has its own deadline and abort signal even while it is in a group.
+ */
 export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
   readonly result = new PromisedResult<R>();
   /** The caller's AsyncLocalStorage and active span. */
   readonly scope = new AsyncResource('QuorateCall');
   isOver = false;
-  /** Whether the call needs a group of its own. */
+  /** Whether the call must run in a group by itself. */
   isAlone = false;
-  /** How long users' functions may run in a group that this call leads: see {@link Group.lost}. */
+  /**
+   * How long application callbacks may run in a group that starts with this call. It shrinks after
+   * a conflict; see {@link CallGroup.recordConflict}.
+   */
   functionsMs = Infinity;
   readonly arrivedMs: number;
   readonly deadlineMs: number;
   group: Group<T, R> | undefined;
-  /** The write that contains its change, unless that is known to have had no effect. */
+  /** The request that carries this call's change, unless it is known to have had no effect. */
   write: ClientOperation | undefined;
   readonly #cancelTimer: CancelTimer;
 
@@ -57,13 +74,16 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
     this.arrivedMs = connection.nowMs();
     this.deadlineMs = retry.deadlineMs;
     this.#cancelTimer = connection.deadlines.after(leftMs, () => {
-      // If the request of its group ends at about this time too, that has the better error.
+      // If the group's request is about to time out too, wait for its more informative error.
       if (this.group?.retry.isOver(2 * SWEEP_MS) !== true) this.leave();
     });
     if (signal !== undefined) abortWith(signal, this);
   }
 
-  /** The last call of a group cancels the request, which knows its outcome best. */
+  /**
+   * Cancels the call. If it is the last one in its group, cancels the shared request instead, whose
+   * error reports the outcome more precisely.
+   */
   abort(cause: unknown): void {
     if (this.group?.open === 1) this.group.cancel(cause);
     else this.leave();
@@ -77,6 +97,7 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
     if (this.#end()) this.result.failed(0, error as KvError, true);
   }
 
+  /** Rejects the call with OVERLOADED. Called when a queue sheds load. */
   refuse(): void {
     const keys = this.names.map((name) => JSON.stringify(Buffer.from(name, 'latin1').toString()));
     const what = this.group
@@ -87,9 +108,11 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
     this.fail(overloaded(message, OVERLOAD_ADVICE));
   }
 
-  /** Stops waiting. A write that it shares goes on for the others. */
+  /** Fails the call with TIMED_OUT or CANCELLED. A shared write continues for the other calls. */
   leave(): void {
     const { write, group, retry } = this;
+    // The error reveals the write's request id, and the caller may query its outcome. So the write
+    // must keep its version, and later requests must not evict it from the key's history.
     if (write !== undefined && !write.isPinned) {
       write.isPinned = true;
       retry.connection.changeWriter();
@@ -110,15 +133,17 @@ export class Call<T = unknown, R = unknown> implements Abortable, Waiter {
   }
 }
 
-/** Calls that are carried out together. Their requests may take as long as any of them waits. */
+/** Calls that are executed together. The shared requests use the latest of the calls' deadlines. */
 export class Group<T = unknown, R = unknown> {
   readonly retry: RetryContext;
   readonly first: Call<T, R>;
-  /** How many of its calls have not ended. */
+  /** The number of calls that have not ended. */
   open: number;
   readonly #all: readonly Call<T, R>[];
   readonly #cancelled = new LazyAbort();
-  /** The last write. It is cancelled directly, so a group that only writes needs no signal. */
+  /**
+   * The latest write. It is canceled directly, so a group that only writes needs no AbortSignal.
+   */
   #write: ClientOperation | undefined;
   /** The calls whose changes are being written; undefined while the group reads. */
   #writers: readonly Call<T, R>[] | undefined;
@@ -136,7 +161,8 @@ export class Group<T = unknown, R = unknown> {
       if (call.retry.deadlineMs > last.deadlineMs) last = call.retry;
     }
     const { connection, startedWallMs, conflicts } = this.first.retry;
-    // No option of one call may change what the shared requests do. A zone only chooses the node.
+    // One call's options must not change what the shared requests do. The zone is harmless, because
+    // it only affects which node is chosen.
     const plan: Plan = {
       ...BASE_PROFILE.write,
       level: 'LINEARIZABLE',
@@ -157,7 +183,7 @@ export class Group<T = unknown, R = unknown> {
     this.retry.conflicts = conflicts;
   }
 
-  /** The calls that have not ended, in the order in which they came. */
+  /** The calls that have not ended, in arrival order. */
   get calls(): Call<T, R>[] {
     return this.#all.filter(({ isOver }) => !isOver);
   }
@@ -167,19 +193,22 @@ export class Group<T = unknown, R = unknown> {
     this.#cancelled.abort(cause);
   }
 
-  /** Stops a read if all calls have ended, and a write if all its writers have. */
+  /**
+   * Stops the group if nobody needs its request: a read once all calls have ended, or a write once
+   * all the calls that contributed to it have.
+   */
   stopIfUnwanted(): void {
-    // From the end, because the oldest calls end first.
+    // Search from the end, because the oldest calls end first.
     if ((this.#writers ?? this.#all).findLast(({ isOver }) => !isOver) === undefined) this.#stop();
   }
 
-  /** Ends the group without failing its calls. Those that are open stay in their queues. */
+  /** Ends the group without failing its calls. Unfinished calls stay in their queues. */
   #stop(): void {
     this.#isStopped = true;
     this.cancel(undefined);
   }
 
-  /** Never rejects. */
+  /** Executes the group with its strategy. Never rejects: errors are passed to the calls. */
   async run(): Promise<void> {
     const { first } = this;
     const work = () => first.scope.runInAsyncScope(() => first.strategy.run(this));
@@ -196,7 +225,10 @@ export class Group<T = unknown, R = unknown> {
     }
   }
 
-  /** Resolves when the open puts and deletes of its keys have ended. Undefined if there are none. */
+  /**
+   * Returns a promise that resolves when the connection's earlier puts and deletes of the group's
+   * keys have ended, or undefined if there are none.
+   */
   #earlierWrites(): Promise<void> | undefined {
     const { connection } = this.retry;
     const { order, backlog } = connection;
@@ -210,14 +242,16 @@ export class Group<T = unknown, R = unknown> {
       if (order.follow(key, hash32(key), follower) !== undefined) open++;
     }
     if (open === 0) return undefined;
+    // `nextTimeoutMs` is called only to throw if the group has timed out or been canceled.
     return connection
       .pause(this.retry.leftMs, this.#cancelled.signal, ended.signal)
       .then(() => void this.retry.nextTimeoutMs());
   }
 
   /**
-   * Does `work` when the connection has room for another commit. The group waits in the position of
-   * its oldest call, so that neither the wait for its keys nor a conflict sends it to the back.
+   * Runs `work` with a permit from the connection's commit window. The group's priority is the
+   * arrival time of its oldest call, so neither waiting for its keys nor a conflict sends it to the
+   * back of the queue.
    */
   async #asCommit(work: () => Promise<void>): Promise<void> {
     const { connection, deadlineMs } = this.retry;
@@ -229,7 +263,9 @@ export class Group<T = unknown, R = unknown> {
     connection.commits.enter(permit, permit.arrivedMs);
     if (permit.state === 'waiting')
       await connection.waitFor(permit, deadlineMs, this.#cancelled.signal);
+    // The state 'outside' means that the window refused the permit because of overload.
     if (permit.state === 'outside') return this.calls.forEach((call) => call.refuse());
+    // A slow commit frees its permit early, and a group is split after half of its remaining time.
     const timers = [connection.timers.after(LONG_SILENCE_MS, () => this.#release())];
     if (this.#all.length > 1)
       timers.push(connection.timers.after(this.retry.leftMs / 2, () => this.#dissolve()));
@@ -247,10 +283,13 @@ export class Group<T = unknown, R = unknown> {
     if (this.#permit !== undefined) connection.commits.leave(this.#permit, connection.nowMs());
   }
 
-  /** A key that cannot be read must not hold up calls that do not name it. So each goes on alone. */
+  /**
+   * Stops a group that is stuck reading, so that each call retries by itself. An unavailable key
+   * then does not delay the calls that do not use it. Does nothing if all calls use all the keys.
+   */
   #dissolve(): void {
     const { calls } = this;
-    // The keys of calls that have ended are still being read.
+    // Include the calls that have ended, because their keys are still being read.
     const names = new Set(this.#all.flatMap((call) => call.names));
     if (this.#writers !== undefined || calls.every((call) => call.names.length === names.size))
       return;
@@ -259,8 +298,8 @@ export class Group<T = unknown, R = unknown> {
   }
 
   /**
-   * Sends one write with the changes of `writers`. If one of them has ended, its change must not be
-   * written: then nothing is sent, and the result is undefined.
+   * Sends one write that contains the changes of `writers`. If any of them has already ended, its
+   * change must not be written, so nothing is sent and the result is undefined.
    */
   async write<A>(
     writers: readonly Call<T, R>[],
@@ -281,8 +320,8 @@ export class Group<T = unknown, R = unknown> {
   }
 
   /**
-   * The write has had no effect, because another client came first. The longer functions run, the
-   * likelier that is. So from now on they add at most half of the time that the write took.
+   * Records that the write had no effect because another client changed a key first. Slow callbacks
+   * make that more likely, so the next attempt limits them to half the time that this write took.
    */
   lost(): void {
     const functionsMs = (this.retry.connection.nowMs() - this.#writtenAtMs) / 2;
@@ -294,7 +333,7 @@ export class Group<T = unknown, R = unknown> {
     }
   }
 
-  /** As {@link Group.lost}, with a pause. Does nothing if no write was sent. */
+  /** Records a conflict and then pauses. Does nothing if no write was sent. */
   async backOff(): Promise<void> {
     if (this.#writers === undefined) return;
     this.lost();
@@ -302,23 +341,25 @@ export class Group<T = unknown, R = unknown> {
     await this.retry.backOff();
   }
 
-  /** Keeps the queues busy for this time, but lets other groups commit. */
+  /** Pauses while still blocking the group's key queues, but frees its commit permit for others. */
   async pause(delayMs: number): Promise<void> {
     const { connection, leftMs, signal } = this.retry;
     this.#release();
     await connection.pause(Math.min(delayMs, leftMs), signal);
   }
 
+  /** Fails the calls that an error affects, or leaves them queued for a retry. */
   #failed(error: unknown): void {
     const concerned = this.#writers ?? this.calls;
     const { outcome } = error as Partial<KvError>;
-    // Callers may ask for this outcome. A later request of the same writer would replace what the
-    // key remembers of it (SERIAL in core/paxos/dedup-table.ts).
+    // Callers may query this outcome. A later request with the same writer id would evict it from
+    // the key's history (`SERIAL` in core/paxos/dedup-table.ts), so switch to a new id.
     if (outcome === 'unknown') this.retry.connection.changeWriter();
-    // A caller that has left may have stopped the write, by asking for its outcome.
+    // A caller that stopped waiting may have blocked the write by querying its outcome. The other
+    // calls are then retried.
     else if (concerned[0]?.write?.isPinned === true) return;
-    // One call may have caused this error, as by a key that the role may not write. Each is retried
-    // alone, so that only that one fails.
+    // A single call may have caused this error, for example with a key that it may not write. Retry
+    // each call by itself, so that only that one fails.
     const mayBeOfOne =
       outcome === 'none' &&
       !isTransient(error) &&
@@ -332,7 +373,7 @@ export class Group<T = unknown, R = unknown> {
   }
 }
 
-/** So that each caller gets an error with its own stack. */
+/** Copies an error, so that each caller gets one with its own stack trace. */
 function copyOf(error: KvError): KvError {
   return Object.assign(new KvError(error.code, error.message, { cause: error.cause }), error);
 }

@@ -1,20 +1,29 @@
+// Makes one connection's gets, puts and deletes of a key take effect in call order, even if the
+// application does not await them. See "Order of calls" in ../requests/README.md.
+//
+// While a key has unfinished writes, it has a `CallList`: a linked list of its writes and of
+// *followers*, such as gets, that wait for the writes before them. A write is sent once its
+// `WriteKind` allows it. Entries leave from the front, which is when followers are notified.
+
 import { HashChains, type Chained } from '../../core/hash-chains.js';
 import { WaitQueue, type Waiter } from '../../core/load/wait-queue.js';
 import { compareVersions, versionBelow, type Version } from '../../core/records/version.js';
 import type { CallOptions } from '../../io/messages/link.js';
 import type { Written } from '../options.js';
 
-/** A power of two, and twice the writes that can be in flight. */
+/** The size of `KeyOrder.#soleWrites`: a power of two, and twice the limit on writes in flight. */
 const LONE_SLOTS = 4_096;
 
 /**
- * Says which writes of a key may be in flight together. Writes of two kinds never are.
+ * Determines which writes of a key may be in flight together. Different kinds never are.
  *
- * - `stamped`: plain writes. Their stamps order them, in whatever order they arrive.
- * - `linear`: LINEARIZABLE puts and deletes. They take effect as they arrive, so one is in flight at
- *   a time. Of those that wait for it only the last is sent, which would overwrite the others at once.
- * - `conditional`: compare-and-sets, and LINEARIZABLE writes that are sent again. The key decides
- *   between them.
+ * - `stamped`: writes below LINEARIZABLE. Their versions order them however they arrive, so any
+ *   number can be in flight.
+ * - `linear`: LINEARIZABLE puts and deletes. They take effect in arrival order, so only one is in
+ *   flight at a time. Of those that wait behind it, only the last is sent. The others are
+ *   *skipped*, because it would overwrite them immediately.
+ * - `conditional`: compare-and-sets, and LINEARIZABLE writes that are being resent. Any number can
+ *   be in flight, and the key's consensus rounds decide between them.
  */
 export type WriteKind = 'stamped' | 'linear' | 'conditional';
 
@@ -25,15 +34,15 @@ export interface OrderedWrite extends Waiter {
   readonly options: CallOptions;
   readonly record: Uint8Array;
   readonly version: Version;
-  /** Set once the write is in a line. */
+  /** The write's entry in its key's list. Undefined until the key needs a list. */
   place: Place | undefined;
-  /** Whether the write was found to lack its replicas. */
+  /** Whether the write seems unable to reach enough replicas. */
   readonly isStuck: boolean;
   /** Whether later writes of the key can rely on `version` not being replaced by a higher one. */
   readonly hasFinalStamp: boolean;
   /** Sends a write that had to wait. */
   resume(): void;
-  /** Ends a `linear` write that was never sent: a later one has overwritten it. */
+  /** Completes a skipped `linear` write with `version`, after the write `by` has taken effect. */
   overwritten?(version: Version, by: Written): void;
 }
 
@@ -45,16 +54,17 @@ export interface Stored {
 
 /** Waits for the writes of a key that began before it. */
 export interface Follower {
-  /** `newest` is the one with the highest version, if any has taken effect. */
+  /** `newest` is the write with the highest version, or undefined if none took effect. */
   onWritesEnded(newest: Stored | undefined): void;
 }
 
-/** Keeps the calls of each key of one connection in their order. See "Order of calls" in README.md. */
+/** The per-key call lists of one connection. */
 export class KeyOrder {
   readonly #lines = new HashChains<Line>();
   /**
-   * Most writes end before another call of their key comes. Until then such a write has no line, but
-   * only a slot here, by its hash. If the slot is taken, it gets a line at once.
+   * A fast path that avoids allocations. Most writes end before their key gets another call, so at
+   * first a write only takes a slot here, chosen by key hash. It gets a list when a second call
+   * arrives, or immediately if its slot is taken.
    */
   readonly #lone = Array.from<OrderedWrite | undefined>({ length: LONE_SLOTS });
   #loneCount = 0;
@@ -63,7 +73,7 @@ export class KeyOrder {
     return this.#lines.size + this.#loneCount === 0;
   }
 
-  /** Whether the write may be sent at once. If not, its `resume` is called later. */
+  /** Returns true if the write may be sent now. Otherwise its `resume` is called later. */
   addWrite(write: OrderedWrite): boolean {
     const line = this.#lineOf(write.key, write.keyHash);
     const slot = write.keyHash & (LONE_SLOTS - 1);
@@ -80,13 +90,16 @@ export class KeyOrder {
     else write.place.line.end(write.place, written, clock);
   }
 
-  /** Undefined if no write of the key is open. Then the follower is not called. */
+  /**
+   * Makes `follower` wait for the key's unfinished writes. If there are none, returns undefined and
+   * never calls the follower.
+   */
   follow(key: Uint8Array, keyHash: number, follower: Follower): Place | undefined {
     if (this.isEmpty) return undefined;
     return this.#lineOf(key, keyHash)?.append(undefined, follower);
   }
 
-  /** Makes the line if the key has a lone write. */
+  /** Returns the key's list, if any. A write in `#soleWrites` is first moved to a new list. */
   #lineOf(key: Uint8Array, keyHash: number): Line | undefined {
     const lone = this.#lone[keyHash & (LONE_SLOTS - 1)];
     if (lone?.keyHash === keyHash && Buffer.compare(lone.key, key) === 0) {
@@ -114,19 +127,20 @@ export class KeyOrder {
   }
 }
 
-/** A write or a follower in the line of its key. */
+/** One write or follower in a key's {@link CallList}. */
 export class Place {
   next: Place | undefined = undefined;
+  /** The state of the write. A follower's entry is always 'ended'. */
   state: 'waiting' | 'running' | 'ended' = 'ended';
   /** Set if the write has taken effect. */
   written: Written | undefined = undefined;
 
   constructor(
     readonly line: Line,
-    /** Grows along the line. */
+    /** The position in the list, which increases from front to back. */
     readonly number: number,
     readonly write: OrderedWrite | undefined,
-    /** Undefined once the follower was told that it need not wait. */
+    /** Cleared when the follower is notified early, by `skipStuckWrites`. */
     public follower: Follower | undefined,
   ) {}
 
@@ -147,8 +161,9 @@ export class Place {
   }
 
   /**
-   * For a plain write whose stamp was refused. A new stamp would put it ahead of later writes that are
-   * in flight or stored, so it gets one just below theirs. Undefined if there are none.
+   * Returns a replacement version for a `stamped` write whose version a node has rejected. A
+   * brand-new version would win over later writes that are in flight or stored, so the result is
+   * just below the first of those. Returns undefined if there are none.
    */
   stampBeforeLaterWrites(): Version | undefined {
     for (
@@ -162,16 +177,17 @@ export class Place {
   }
 }
 
-/** The calls of one key, from its oldest open write on. A line without an open write is deleted. */
+/** The calls on one key, starting at its oldest unfinished write. It is deleted when it empties. */
 class Line implements Chained<Line> {
+  /** The next list in the same hash bucket. */
   next: Line | undefined = undefined;
   #first: Place | undefined = undefined;
   #last: Place | undefined = undefined;
-  /** The newest of the writes that have left the front of the line. */
+  /** The highest-version successful write among those already removed from the front. */
   #newest: Stored | undefined = undefined;
   #running = 0;
   #lastStarted: OrderedWrite | undefined = undefined;
-  /** Only while writes wait. */
+  /** The writes that may not be sent yet. Undefined if there are none. */
   #waiting: WaitQueue<Place> | undefined = undefined;
   #isStarting = false;
 
@@ -211,13 +227,16 @@ class Line implements Chained<Line> {
       waiting.delete(place);
       const nowMs = clock.nowMs();
       if (wasRunning || written !== undefined) waiting.countEnd(nowMs < place.deadlineMs, nowMs);
-      // A write may end as it starts, which leads here again. The outer loop then goes on.
+      // A write may end as soon as it starts, which re-enters this method. The outer call's loop
+      // then starts the remaining writes.
       if (!this.#isStarting) this.#startWaiting(waiting, place, nowMs);
     }
     this.#shorten();
   }
 
-  /** The `linear` writes that still wait because the later one at `sent` was sent in their place. */
+  /**
+   * Returns the `linear` writes that were skipped in favor of `sent`, and still await its result.
+   */
   leftOutFor(sent: Place): OrderedWrite[] {
     const leftOut: OrderedWrite[] = [];
     for (const place of this.#waiting?.values() ?? []) {
@@ -228,8 +247,9 @@ class Line implements Chained<Line> {
   }
 
   /**
-   * Tells the follower of `place` at once if all open writes before it lack their replicas, or if it
-   * `mustEnd`. Thousands of reads may pass one stuck write, so their places are unlinked on the way.
+   * Notifies the follower at `entry` early if all unfinished writes before it are stuck, or if
+   * `force` is set. Thousands of reads may pass one stuck write, so this also unlinks the entries
+   * that they leave behind.
    */
   passStuckWrites(place: Place, mustEnd: boolean): void {
     let newest = this.#newest;
@@ -272,7 +292,7 @@ class Line implements Chained<Line> {
     this.#isStarting = false;
   }
 
-  /** Takes all places from the front that wait for nothing. A follower may add places meanwhile. */
+  /** Removes ended entries from the front and notifies their followers, which may append more. */
   #shorten(): void {
     for (let place = this.#first; place?.state === 'ended'; place = this.#first) {
       this.#first = place.next;
@@ -284,7 +304,10 @@ class Line implements Chained<Line> {
   }
 }
 
-/** The first write that waits, or the last of a run of `linear` ones. A receipt needs a request. */
+/**
+ * Returns the first waiting write, or the last of consecutive `linear` ones. A write that requests
+ * a receipt (a report of which replicas acknowledged it) is never skipped.
+ */
 function nextToSend(waiting: WaitQueue<Place>): Place {
   let chosen = waiting.first as Place;
   if (chosen.write?.writeKind !== 'linear') return chosen;
@@ -296,7 +319,10 @@ function nextToSend(waiting: WaitQueue<Place>): Place {
   return chosen;
 }
 
-/** Ends the writes that were left out in favour of `last`. Each gets a version of its own, in order. */
+/**
+ * Completes the writes that were skipped in favor of `last`. Each gets its own version just below
+ * that of `last`, in call order.
+ */
 function overwriteEarlier(waiting: WaitQueue<Place>, last: Place, written: Written): void {
   for (let place; (place = waiting.first) !== undefined && place.number < last.number;)
     place.write?.overwritten?.(versionBelow(written.version, last.number - place.number), written);

@@ -1,3 +1,9 @@
+// Per-key FIFO queues for a connection's read-modify-write calls (`atomic`, counters and
+// transactions). Run concurrently, such calls would only make each other fail. Instead they take
+// turns, and adjacent compatible calls are executed together as a `CallGroup`.
+//
+// A queue is identified by a *name*, which is usually a key's bytes as a Latin-1 string.
+
 import { WaitQueue } from '../../core/load/wait-queue.js';
 import type { Connection } from '../connection.js';
 import { Call, Group, type BatchStrategy } from './group.js';
@@ -8,8 +14,8 @@ const byConnection = new WeakMap<Connection, KeyQueues>();
 type TakenGroup = { readonly calls: readonly Call[]; readonly queues: readonly Queue[] };
 
 /**
- * Carries out `task` once the earlier calls of this connection for any of `names` have ended. Calls
- * of the same strategy that wait next to each other run as one group. A name is usually a key.
+ * Executes `task` once this connection's earlier calls for any of `names` have ended. Adjacent
+ * calls with the same `strategy` run as one group. `retry` holds the call's deadline and signal.
  */
 export function enqueue<T, R>(
   retry: RetryContext,
@@ -30,12 +36,16 @@ export function isQueued(connection: Connection, names: readonly string[]): bool
   return queues !== undefined && names.some((name) => queues.has(name));
 }
 
+/** A strategy that never groups calls, and whose task is simply a function to run. */
 const ALONE: BatchStrategy<() => Promise<unknown>, unknown> = {
   startBatch: () => () => false,
   run: async ({ first }) => first.done(await first.task()),
 };
 
-/** Runs `work` while no other call uses the names. `work` must end when `retry` is over. */
+/**
+ * Runs `work` while no other call uses the names. `work` itself must stop when `retry` times out or
+ * is canceled.
+ */
 export function exclusively<R>(
   retry: RetryContext,
   names: readonly string[],
@@ -45,12 +55,12 @@ export function exclusively<R>(
 }
 
 /**
- * Concurrent changes of a key would only make each other fail. So each name has a queue, first
- * come, first served, and runs one group of calls at a time. A call enters the queues of all its
- * names at once, so calls never wait for each other in a circle.
+ * The queues of one connection. Each queue runs one group at a time. A call enters the queues of
+ * all its names at once, so calls cannot deadlock.
  *
- * Say the queue of `x` holds the calls A, B, C, and that of `y` holds D, C. Then A and B run as one
- * group if their strategy allows it. C does not join them, because D is ahead of it in `y`.
+ * For example, if the queue of `x` holds the calls A, B, C and that of `y` holds D, C, then A and B
+ * run as one group if their strategy allows it. C does not join them, because D is ahead of it in
+ * `y`.
  */
 class KeyQueues {
   readonly #queues = new Map<string, Queue>();
@@ -89,7 +99,10 @@ class KeyQueues {
     return call.result.promise;
   }
 
-  /** Groups begin at the end of this turn of the event loop, so that all its calls can join. */
+  /**
+   * Schedules a check of the queue for the end of this event loop turn, so that all calls made in
+   * the turn can join one group.
+   */
   #markChanged(queue: Queue): void {
     if (queue.isBusy) return;
     if (this.#changed.size === 0) this.connection.timers.turn(() => this.#beginGroups());
@@ -97,7 +110,8 @@ class KeyQueues {
   }
 
   #beginGroups(): void {
-    // A refused call also leaves its other queues. That adds them to the Set, and so to this loop.
+    // Shed the calls that have waited too long. Such a call also leaves its other queues, which
+    // adds them to `#changed` and so to this loop.
     for (const queue of this.#changed) if (!queue.isBusy) queue.refuseLate(this.connection.nowMs());
     const changed = [...this.#changed];
     this.#changed.clear();
@@ -111,8 +125,8 @@ class KeyQueues {
   }
 
   /**
-   * Collects the next group, beginning with the first call of `start`, and makes its queues busy. A
-   * call joins if it is next in all its queues, and fits the calls before it.
+   * Collects the next group, beginning with the first call of `start`, and marks its queues as
+   * busy. A call joins if it is next in all its queues and is compatible with the calls before it.
    */
   #takeGroup(start: Queue): TakenGroup {
     const calls: Call[] = [];
@@ -152,7 +166,7 @@ function startBatch(first: Call): (next: Call) => boolean {
     strategy === first.strategy && !isAlone && !first.isAlone && fits(task);
 }
 
-/** Walks through a queue. `call` is the first one that has not joined the new group. */
+/** Iterates over a queue. `call` is the first one that has not joined the new group. */
 class Cursor {
   call: Call | undefined;
   readonly #rest: Iterator<Call, undefined>;

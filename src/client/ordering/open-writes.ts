@@ -3,6 +3,7 @@ import { KeyWindows, type Permit } from '../../core/load/window.js';
 import type { Version } from '../../core/records/version.js';
 import { KEY_WINDOW } from '../tuning.js';
 
+/** The fields of a LINEARIZABLE write that {@link OpenWrites} needs. */
 export interface KeyWrite {
   readonly keyHash: number;
   readonly version: Version;
@@ -11,16 +12,21 @@ export interface KeyWrite {
 }
 
 /**
- * A sliding window over the LINEARIZABLE writes of each key. A key remembers a fixed number of
- * requests for each connection, from the oldest open one on (core/paxos/dedup-overflow.ts). So a
- * write that has ended keeps its permit until all earlier ones have ended too.
+ * Limits a connection's unfinished ("open") LINEARIZABLE writes per key, so that the cluster can
+ * still deduplicate their retries.
+ *
+ * A key remembers a fixed number of requests per connection, counted from the oldest open one
+ * (core/paxos/dedup-overflow.ts). So the limit is a sliding window, as in TCP: a write that has
+ * ended keeps its permit until all earlier writes have ended too.
  */
 export class OpenWrites {
   readonly #windows = new KeyWindows<number>(KEY_WINDOW);
-  /** For each key, the writes that have a permit, the oldest first. */
+  /** The writes that hold a permit, by key hash, oldest first. */
   readonly #started = new Map<number, KeyWrite[]>();
 
-  /** Calls `start` when the write may be sent, or else `refuse`. */
+  /**
+   * Calls `start` when the write may be sent, or `refuse` if it is rejected because of overload.
+   */
   enter(write: KeyWrite, permit: Permit, start: () => void, refuse: () => void): void {
     const { keyHash } = write;
     write.keyPermit = permit;
@@ -33,7 +39,7 @@ export class OpenWrites {
     this.#windows.enter(keyHash, permit, permit.arrivedMs);
   }
 
-  /** Call this when the write has ended. */
+  /** Records that a write has ended, and releases the permits at the front of its key's window. */
   leave({ keyHash, keyPermit }: KeyWrite, nowMs: number): void {
     if (keyPermit?.state === 'waiting') this.#windows.leave(keyHash, keyPermit, nowMs);
     const started = this.#started.get(keyHash) ?? [];
@@ -44,7 +50,10 @@ export class OpenWrites {
     }
   }
 
-  /** How much older than `write` the oldest open write of its key is. */
+  /**
+   * Returns how much older than the given write its key's oldest open write is. This is sent with
+   * the request, and tells the node how far back it must remember this connection's requests.
+   */
   openMs({ keyHash, version: { wallMs } }: KeyWrite): number {
     let openMs = 0;
     for (const { version, hasEnded } of this.#started.get(keyHash) ?? [])

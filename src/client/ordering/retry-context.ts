@@ -1,11 +1,14 @@
+// The deadline, cancellation and conflict count of a call that may need many requests, such as
+// `atomic` or a transaction, which reads, writes, and starts over after a conflict.
+
 import { KvError, type KvErrorDetails } from '../../core/errors.js';
 import type { Plan } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';
 import { CONFLICT_BACKOFF } from '../tuning.js';
 
 /**
- * An AbortController that makes its signal only when somebody wants to listen. In Node.js 20, a
- * signal with a listener is a large part of what a transaction costs.
+ * An AbortController that creates its signal only on first use. In Node.js 20, a signal with a
+ * listener accounts for a large part of a transaction's cost.
  */
 export class LazyAbort {
   aborted = false;
@@ -26,17 +29,19 @@ export class LazyAbort {
   }
 }
 
-/** One call of the user, which may take many requests. They share its deadline and its age. */
+/** The state that all the requests of one call share. */
 export class RetryContext {
-  /** How often another client has come first. */
+  /** How many times the call has lost a conflict with another client. */
   conflicts = 0;
 
   constructor(
     readonly connection: Connection,
+    /** The call's validated options, including its total timeout. */
     readonly plan: Plan,
+    /** When the call started, in cluster time. In a conflict, the older transaction wins. */
     readonly startedWallMs = Math.floor(connection.wallMs()),
     readonly deadlineMs = connection.nowMs() + plan.timeoutMs,
-    /** Takes the place of the plan's signal. */
+    /** If set, it is used instead of the plan's signal. */
     private readonly cancellation?: LazyAbort,
   ) {}
 
@@ -48,25 +53,31 @@ export class RetryContext {
     return this.deadlineMs - this.connection.nowMs();
   }
 
-  /** The plan of the next request. Throws if there may be none. */
+  /**
+   * Returns the options for the next request, with the remaining time as its timeout. Throws if the
+   * call has timed out or been canceled, or the connection is closed.
+   */
   next(): Plan {
     const { plan, signal } = this;
     return { ...plan, timeoutMs: this.nextTimeoutMs(), wholeTimeoutMs: plan.timeoutMs, signal };
   }
 
-  /** The timeout of the next request. Throws if there may be none. */
+  /** Returns the timeout for the next request. Throws in the same cases as {@link nextPlan}. */
   nextTimeoutMs(): number {
     this.connection.checkOpen(true);
     if (this.isOver()) throw this.failure();
     return Math.max(this.leftMs, 1);
   }
 
-  /** Whether the call was cancelled, or has at most `neededMs` left. */
+  /** Whether the call was canceled, or has at most `neededMs` left. */
   isOver(neededMs = 0): boolean {
     return (this.cancellation ?? this.plan.signal)?.aborted === true || this.leftMs <= neededMs;
   }
 
-  /** Why the call ends, if it is over. `write` is its write in flight. */
+  /**
+   * Builds the CANCELLED or TIMED_OUT error for a call that must stop. `write` identifies its write
+   * in flight, if any, which makes the outcome unknown.
+   */
   failure(write?: KvErrorDetails): KvError {
     const { signal } = this;
     const { timeoutMs } = this.plan;
@@ -83,7 +94,9 @@ export class RetryContext {
     return new KvError('TIMED_OUT', `${why}; nothing was written`);
   }
 
-  /** Pauses after a conflict, so that the same transactions do not meet again. */
+  /**
+   * Pauses for a random time after a conflict, so that the same transactions do not collide again.
+   */
   backOff(): Promise<void> {
     const { connection, signal, leftMs } = this;
     return connection.pause(

@@ -5,12 +5,16 @@ import { JobView, SWEEP_MS, type NextJob } from './job-view.js';
 import { JobWatch } from './job-watch.js';
 import type { JobSharding } from './job-sharding.js';
 
-/** A fast worker claims ranges of jobs from this many due jobs on. */
+/** A fast worker switches to claiming ranges when at least this many jobs are due. */
 const RANGES_FROM_JOBS = 128;
 
 /**
- * Tells a worker which job to claim next. Usually it follows a watch. In a backlog, the watches of
- * fast workers would cost more than the jobs, so those claim ranges of jobs instead.
+ * Selects the job that a queue worker should try to claim next, using one of two strategies:
+ *
+ * - By default, `JobWatch` watches the queue to see new jobs and other workers' claims.
+ * - With a backlog of short jobs, the watch would cost more than the jobs themselves. A fast worker
+ *   (one with a high job rate) then stops it and uses `JobRanges`, which divides the backlog into
+ *   ranges of consecutive jobs.
  */
 export class DueJobs<T> {
   readonly #view: JobView<T>;
@@ -19,7 +23,10 @@ export class DueJobs<T> {
   #ranges: JobRanges<T> | undefined;
   /** Fires when `#ranges` is set or cleared. */
   #switched = new AbortController();
-  /** A worker at the edge of being fast must not switch back and forth with each job. */
+  /**
+   * Ranges are not used again before this time, so that a borderline worker does not switch
+   * strategies with every job.
+   */
   #slowUntilMs = 0;
 
   constructor(
@@ -30,7 +37,10 @@ export class DueJobs<T> {
     this.#watch = new JobWatch(keys, this.#view, sharding);
   }
 
-  /** Slow workers take no ranges: these would keep old jobs waiting, and save little. */
+  /**
+   * Returns a due job, or the milliseconds to wait before calling again. Slow workers never use
+   * ranges, which would keep old jobs waiting and save little.
+   */
   async next(isFast: boolean, signal: AbortSignal): Promise<NextJob<T>> {
     const { connection } = this.keys;
     if (this.#ranges !== undefined && !isFast) {
@@ -56,18 +66,23 @@ export class DueJobs<T> {
     this.#watch.claimed(hasWon);
   }
 
-  /** The worker puts off its claim of this job. `ended` must still follow. */
+  /**
+   * Records that the worker has postponed its claim of this job. `onJobEnded` must still be called
+   * later.
+   */
   deferred(name: string): void {
     this.#ranges?.ended(name);
   }
 
-  /** Must be called for each job of `next`, once the worker is done with it. */
+  /** Must be called for each job that `next` returned, once the worker is done with it. */
   ended(name: string, isDeleted = false): void {
     this.#view.ended(name, isDeleted);
     this.#ranges?.ended(name);
   }
 
-  /** Runs the watch, or waits while there is none. Call it again until `stopping` fires. */
+  /**
+   * Runs the watch, or sleeps while ranges are in use. Call it repeatedly until `stopping` fires.
+   */
   async follow(stopping: AbortSignal, onChange: () => void): Promise<void> {
     const switched = this.#switched.signal;
     if (this.#ranges !== undefined) return this.keys.connection.pause(SWEEP_MS, stopping, switched);

@@ -1,46 +1,60 @@
+// The strategy by which a fast queue worker selects jobs from a backlog. It lets workers divide the
+// jobs among themselves without watching the queue or communicating.
+
 import { compareVersions } from '../../core/records/version.js';
 import type { Connection } from '../connection.js';
 import { MAX_JOBS, type Candidate, type JobView, type NextJob } from './job-view.js';
 import { STEAL_AFTER_MS } from './job-sharding.js';
 
 /**
- * One job in 32, chosen by its hash, is marked. A marked job starts a range unless another one is
- * among the next 31 jobs. So a range has at least 32 jobs, and about 90 on average.
+ * One job in 32, chosen by its hash, is marked. A marked job starts a range unless one of the next
+ * 31 jobs is also marked. A range therefore has at least 32 jobs, and about 90 on average.
  */
 const MARK_JOBS = 32;
-/** A worker that meets no other joins ranges, up to this many jobs. */
+/** A worker that sees no competition merges ranges, up to this many jobs. */
 const LONE_JOBS = 256;
-/** The other jobs of a range wait this long, at most, for the answer to its first claim. */
+/** The maximum time that the other jobs of a range wait for the response to its first claim. */
 const PROBE_MS = 1_000;
-/** With fewer due jobs, the worker watches again. */
+/** With fewer due jobs than this, the worker goes back to watching the queue. */
 const UNTIL_JOBS = 32;
 
 type View = ReadonlyMap<string, Candidate<unknown>>;
 
 interface Range {
   readonly jobs: string[];
+  /** Whether another worker appears to be working on this range. */
   readonly isTaken: boolean;
 }
 
 /**
- * Shares out a backlog among workers that do not watch it.
+ * Cuts the backlog into ranges of consecutive jobs. The boundaries depend on the hashes of the
+ * keys, so all workers agree on them. The worker that claims the first job of a range continues
+ * with the others, claiming each one when it has capacity.
  *
- * The hashes of the keys cut it into ranges of consecutive jobs, in the same places for all workers.
- * Whoever wins the first job of a range goes on with the others, and claims each when it has room for
- * it. Nothing is stored or reserved: a range counts as taken if it has changed since the last look.
- * So the range of a worker that is slow or gone is soon free again, and a wrong guess costs claims.
+ * Nothing is stored or reserved: a range counts as taken if it has changed since the previous scan.
+ * The range of a slow or dead worker therefore soon becomes free again, and a wrong guess only
+ * costs failed claims.
  */
 export class JobRanges<T> {
   #free: string[][] = [];
-  /** The jobs of this worker's range, of which `#at` are handed out. */
+  /**
+   * The keys of the jobs in this worker's range. Those before `#nextIndex` have been handed out.
+   */
   #range: string[] = [];
   #at = 0;
+  /** Whether a claim in the current range has succeeded. */
   #hasWon = false;
-  /** The first claim of the range, while it is in flight. The others wait for it. */
+  /**
+   * The job of the range's first claim, while that claim is in flight. The other jobs wait for its
+   * result.
+   */
   #probe: string | undefined;
   #sawConflict = false;
   #probedAtMs = 0;
-  /** Set while all ranges are found taken. After this time, the worker takes half of one. */
+  /**
+   * Set while all ranges appear to be taken. After this time, the worker steals the second half of
+   * one.
+   */
   #idleUntilMs: number | undefined;
 
   constructor(
@@ -54,7 +68,10 @@ export class JobRanges<T> {
     return this.#range.at(-1);
   }
 
-  /** Scans the jobs in view again after each range. Undefined once the backlog is gone. */
+  /**
+   * Returns a due job, the milliseconds to wait before calling again, or undefined once the backlog
+   * is gone. Rescans the queue after each range.
+   */
   async next(signal: AbortSignal): Promise<NextJob<T> | undefined> {
     const { view } = this;
     for (;;) {
@@ -75,7 +92,10 @@ export class JobRanges<T> {
     }
   }
 
-  /** Finds the free ranges from two looks at the queue. Jobs of this worker must be in neither. */
+  /**
+   * Finds the free ranges by comparing the previous scan with the current one, and starts one.
+   * Neither scan may include jobs that this worker is running.
+   */
   #plan(before: View): void {
     const ranges = rangesOf(before, this.view.jobs, this.view.nowMs());
     const left = ranges.filter(({ jobs }) => jobs.length > 0);
@@ -92,7 +112,10 @@ export class JobRanges<T> {
     this.#begin();
   }
 
-  /** The next job, or the milliseconds to wait, or undefined if it is time for another look. */
+  /**
+   * Returns the key of the next job, the milliseconds to wait, or undefined if it is time to
+   * rescan.
+   */
   #nextName(): string | number | undefined {
     const nowMs = this.connection.nowMs();
     const probeMs = this.#probedAtMs + PROBE_MS - nowMs;
@@ -108,12 +131,12 @@ export class JobRanges<T> {
     this.ended(name);
   }
 
-  /** The job may have ended without a claim. */
+  /** Stops waiting for this job's claim. A job can also end without having been claimed. */
   ended(name: string): void {
     if (name === this.#probe) this.#probe = undefined;
   }
 
-  /** Leaves the range to the other worker from this job on. */
+  /** Records that another worker took this job, and leaves the rest of the range to that worker. */
   metRival(name: string): void {
     const at = this.#range.indexOf(name);
     if (at < 0) return;
@@ -122,7 +145,8 @@ export class JobRanges<T> {
   }
 
   #begin(): void {
-    // Workers that all try the oldest free range would mostly lose.
+    // If there is competition, choose at random. Workers that all tried the oldest range would
+    // mostly conflict.
     const choices = this.#sawConflict ? this.#free.length : 1;
     this.#range = this.#free.splice(this.#draw(choices), 1)[0] ?? [];
     this.#at = 0;
@@ -135,7 +159,10 @@ export class JobRanges<T> {
   }
 }
 
-/** Cuts the due jobs into ranges. A job that is gone or has changed begins one that is taken. */
+/**
+ * Splits the due jobs into ranges. A job that was deleted or changed between the two scans starts a
+ * range that is taken.
+ */
 function rangesOf(before: View, now: View, wallMs: number): Range[] {
   const names = [...new Set([...before.keys(), ...now.keys()])].sort();
   const isMark = names.map(

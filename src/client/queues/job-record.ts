@@ -1,3 +1,7 @@
+// The storage format of job queues. Each job is one key, which starts with the time at which the
+// job was first due. A worker claims a job with a compare-and-set that postpones the due time in
+// its value.
+
 import { KvError } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 import { jsonCodec, objectIn, type Codec } from '../codec.js';
@@ -6,34 +10,43 @@ import type { Connection } from '../connection.js';
 import { isTransient, sortable } from '../pattern-context.js';
 import type { JobState } from './queue-types.js';
 
-/** What a queue stores. Workers of all releases share it, and drop fields that they do not know. */
+/**
+ * The namespaces of one queue. Workers of all releases share these keys, and drop fields that they
+ * do not know.
+ */
 export interface QueueKeys<T> {
   /** The stored prefix of the queue, for messages. */
   readonly prefix: string;
   /** `job/DUE-VERSION`, followed by `#ID` if the caller gave an id. No key is used twice. */
   readonly jobs: Kv<JobRecord<T> | Unreadable>;
-  /** `dead/KEY`: a DeadLetter without its id, as JSON. */
+  /**
+   * `dead/KEY`: a job that has run out of attempts, stored as the JSON of a DeadLetter without its
+   * id.
+   */
   readonly dead: Kv<unknown>;
-  /** `id/ID`: the key of the job that the caller gave this id. Earlier releases may leave it behind. */
+  /**
+   * `id/ID`: the key of the job that has this caller-supplied id. Earlier releases may leave stale
+   * entries.
+   */
   readonly ids: Kv<string>;
-  /** `unreadable/KEY`: what was found in place of a job. */
+  /** `unreadable/KEY`: a value that was found under `job/KEY` but is not a valid job. */
   readonly unreadable: Kv<Uint8Array>;
   readonly connection: Connection;
 }
 
 export interface JobRecord<T> {
   readonly data: T;
-  /** From when any worker may claim it: the end of its delay, its backoff or its lease. */
+  /** The time from which any worker may claim the job: the end of its delay, backoff or lease. */
   readonly dueAtMs: number;
-  /** How often the job was claimed. */
+  /** How many times the job has been claimed. */
   readonly attempts: number;
-  /** Names the attempt that holds the lease, and its worker (job-sharding.ts). */
+  /** Identifies the attempt that holds the lease, and its worker (job-sharding.ts). */
   readonly claim?: string | undefined;
-  /** The size of the record, once it was read. Not stored. */
+  /** The encoded size of the record. It is set when decoding, and is not stored. */
   readonly bytes?: number;
 }
 
-/** A value among the jobs that is no job. */
+/** The raw bytes of a value under `job/` that is not a valid job. */
 export class Unreadable {
   constructor(readonly value: Uint8Array) {}
 }
@@ -45,14 +58,20 @@ export interface FoundJob<Value> {
   readonly version: Version;
 }
 
-/** Room in a value beside the data. JSON takes up to 6 bytes for a character of an error. */
+/**
+ * The space that a value reserves in addition to the job's data. JSON needs up to 6 bytes per
+ * character of an error message.
+ */
 export const BOOKKEEPING_BYTES = 2_048;
 export const MAX_ERROR_LENGTH = 300;
-/** Keys of jobs begin with a time, which sorts between these. */
+/** Job keys start with a timestamp, so they sort between this key and `AFTER_LAST_KEY`. */
 export const FIRST_KEY = '\0';
 export const AFTER_LAST_KEY = sortable(2 ** 48);
 
-/** Never throws while decoding: one bad value would end every scan of the queue. */
+/**
+ * Creates the codec for jobs. Decoding never throws, because one bad value would otherwise abort
+ * every scan of the queue.
+ */
 export function jobCodec<T>(): Codec<JobRecord<T> | Unreadable> {
   return {
     name: 'job',
@@ -71,27 +90,30 @@ export function jobCodec<T>(): Codec<JobRecord<T> | Unreadable> {
   };
 }
 
-/** `nowMs` is wall time. A job whose lease has run out is waiting again. */
+/**
+ * Returns a job's state at the wall time `nowMs`. A job whose lease has expired is waiting again.
+ */
 export function stateOf(job: JobRecord<unknown> | Unreadable, nowMs: number): JobState {
   if (job instanceof Unreadable) return 'dead';
   if (job.dueAtMs <= nowMs) return 'waiting';
   return job.claim === undefined ? 'delayed' : 'running';
 }
 
-/** Unlike `keyText`, it takes bytes that are not UTF-8. */
+/** Decodes a key as text. Unlike an entry's `keyText`, it accepts invalid UTF-8. */
 export function textOf(key: Uint8Array): string {
   return Buffer.from(key).toString();
 }
 
-/** The id that the caller gave to the job with this key. */
+/** Returns the caller-supplied id in a job's key, if it has one. */
 export function givenIdIn(key: string): string | undefined {
   const at = key.indexOf('#');
   return at < 0 ? undefined : key.slice(at + 1);
 }
 
 /**
- * Moves the value out of the way of the workers, and leaves a dead letter without data. Resolves with
- * what to report. Rejects if the cluster has failed, so that another try may succeed.
+ * Moves an invalid value from `job/` to `unreadable/`, and leaves a dead letter without data.
+ * Resolves with the error to report to the application. Rejects after a transient failure, so that
+ * the caller can retry.
  */
 export async function setAside(
   { prefix, jobs, dead, unreadable, connection }: QueueKeys<unknown>,

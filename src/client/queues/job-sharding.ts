@@ -1,17 +1,23 @@
+// Reduces claim conflicts between the workers of a job queue. A claim is the compare-and-set with
+// which a worker takes a job.
+
 import { hash32 } from '../../core/records/hash.js';
 import type { Connection } from '../connection.js';
 
-/** An idle worker leaves a job to a busy one for this time. */
+/** How long an idle worker waits before it takes a job that is assigned to another worker. */
 export const STEAL_AFTER_MS = 50;
-/** A worker that has claimed nothing for this time is busy or gone, and its share goes to others. */
+/**
+ * A worker that has claimed nothing for this long is busy or gone, and its jobs are assigned to
+ * others.
+ */
 const ACTIVE_MS = 2_000;
 
 /**
- * Shares out jobs among the workers of a queue, so that they seldom claim the same one.
+ * Assigns each job to one of the recently active workers by rendezvous hashing: the worker with the
+ * highest combined hash of worker and job gets it.
  *
- * Workers are not registered. Each claim names its worker, and the others see it in their watch. Of
- * those that were seen lately, a job is meant for the one with the highest hash of both names
- * (rendezvous hashing). Workers may disagree about that: it costs a lost claim.
+ * Workers do not register. Each claim names its worker, and the others see it through their watch
+ * of the queue. Workers may disagree about an assignment, which only costs a failed claim.
  */
 export class JobSharding {
   readonly #own: number;
@@ -21,10 +27,12 @@ export class JobSharding {
     this.#own = connection.anyHash();
   }
 
+  /** Returns a unique claim id of the form `WORKER-RANDOM`. */
   newClaim(): string {
     return `${this.#own}-${this.connection.randomId()}`;
   }
 
+  /** Marks the worker that made this claim as active. */
   saw(claim: string): void {
     this.#seenAtMs.set(Number.parseInt(claim, 10), this.connection.nowMs());
   }
@@ -34,7 +42,7 @@ export class JobSharding {
     for (const [worker, atMs] of this.#seenAtMs) if (atMs < sinceMs) this.#seenAtMs.delete(worker);
   }
 
-  /** Takes the {@link hashOfJob}. */
+  /** Returns whether the job with this {@link hashJobKey} is assigned to this worker. */
   isOwn(job: number): boolean {
     const own = weightOf(this.#own, job);
     for (const worker of this.#seenAtMs.keys()) if (weightOf(worker, job) > own) return false;

@@ -1,3 +1,10 @@
+// A queue worker's cache (its view) of the oldest jobs that are due now or soon. The worker picks
+// jobs to claim from it. Scans of the queue fill the view, and a watch, if there is one, keeps it
+// current.
+//
+// A job's key starts with the time at which it was first due, and its `name` is that key as text. A
+// sweep is a scan from the start of the queue.
+
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 import { keyAfter } from '../../core/scans/key-range.js';
@@ -14,84 +21,108 @@ import {
 import { sortable } from '../pattern-context.js';
 import { hashOfJob } from './job-sharding.js';
 
-/** How many jobs a worker keeps in view, and how many keys it scans at a time. */
+/** The maximum number of jobs in the view. */
 export const MAX_JOBS = 768;
+/** The number of keys in one page of a scan. */
 export const PAGE_JOBS = 256;
-/** The most bytes of values that the view keeps, and that one read fetches. */
+/** The maximum total size of the values in the view. */
 const MAX_BYTES = 8 * 2 ** 20;
 const READ_BYTES = 2 * 2 ** 20;
-/** The most running or delayed jobs that are remembered. Others are read at each scan. */
+/**
+ * The maximum size of `#postponed`. Further running or postponed jobs are read again after each
+ * scan.
+ */
 const MAX_POSTPONED = 50_000;
 /**
- * The least time between two sweeps, which are scans from the start of the queue. A scan also finds
- * the jobs that become due within this time.
+ * The minimum interval between sweeps. A scan also finds the jobs that become due within this time.
  */
 export const SWEEP_MS = 1_000;
-/** A sweep must pass the tombstones of finished jobs, so it gets only this share of the time. */
+/**
+ * A sweep must skip the tombstones of finished jobs, so sweeps may use only this fraction of the
+ * time.
+ */
 const SWEEP_SHARE = 0.1;
 const MAX_SWEEP_MS = 10_000;
 
 export type Value<T> = JobRecord<T> | Unreadable;
 
-/** A job that is due, or else the milliseconds after which to ask again. */
+/** A job that is due, or the milliseconds to wait before trying again. */
 export type NextJob<T> = FoundJob<Value<T>> | number;
 
-/** A job in view. Without `value` it has yet to be read, and `dueAtMs` may be too early. */
+/**
+ * A job in the view. If `value` is undefined, the job has not been read yet, and `dueAtMs` may be
+ * too early.
+ */
 export interface Candidate<T> extends FoundJob<Value<T> | undefined> {
   readonly name: string;
   readonly hash: number;
   readonly dueAtMs: number;
 }
 
-/** Given by a worker that claims ranges of jobs, and so has no watch. */
+/**
+ * Passed by a worker that claims ranges of consecutive jobs (job-ranges.ts), and therefore has no
+ * watch.
+ */
 interface Ranges {
-  /** The last job of its range. */
+  /** The last job of the worker's range. Reads stop there. */
   readonly last: string | undefined;
+  /** Called for a job that another worker has claimed or deleted. */
   metRival(name: string): void;
 }
 
 /**
- * The oldest jobs of a queue, as one worker has seen them last. This is only a hint: the
- * compare-and-set of a claim decides.
+ * The oldest jobs of a queue, as one worker last saw them. The view may be stale, which is safe
+ * because the compare-and-set of a claim decides who runs a job.
  *
- * Scans find every job in the end, also those whose lease has run out, which writes nothing. They
- * are repeated, so they fetch only keys and versions, and a value is read just before its claim.
+ * Scans eventually find every job, including those whose lease has expired, which causes no write.
+ * Because scans are repeated, they fetch only keys and versions. A value is read just before its
+ * job is claimed.
  *
- * The view also knows when the first job outside of it becomes due. As long as a watch reports all
+ * The view also tracks when the first job outside it becomes due. As long as a watch reports all
  * changes, no sweep is needed before then.
  */
 export class JobView<T> {
-  /** By key. Each look makes a new map. */
+  /** The jobs by name. Each `rebuild` creates a new map. */
   jobs = new Map<string, Candidate<T>>();
   #bytesInView = 0;
-  /** Jobs that are due later than their keys say. */
+  /**
+   * Jobs that are due later than their keys say, because they are running or waiting for a retry.
+   */
   readonly #postponed = new Map<string, { readonly version: Version; readonly dueAtMs: number }>();
-  /** From this key on there may be jobs for which there was no room. */
+  /** The first key from which jobs may have been left out because the view was full. */
   #moreFrom: string | undefined;
-  /** Jobs that the watch has reported during this scan. The scan may show an older state. */
+  /**
+   * Jobs that the scan in flight must ignore, chiefly those that the watch has reported since it
+   * started. The scan may show an older state.
+   */
   #overtaken: Set<string> | undefined;
   #sweptAtMs = 0;
   #sweepEveryMs = SWEEP_MS;
-  /** The size of the last value, as a guess at the next ones. */
+  /** The size of the last value read, used to estimate the size of the next ones. */
   #jobBytes = 0;
-  /** Jobs that were handed out, until their attempts end. Scans leave them out. */
+  /** Jobs that `take` has returned and whose attempts have not ended. Scans skip them. */
   readonly #own = new Set<string>();
-  /** Where the last look began. */
+  /** The key at which the last `rebuild` started. */
   #front = FIRST_KEY;
   /** Whether a job may have been missed or dropped since the last sweep began. */
   #isIncomplete = true;
-  /** The key before which the last sweep ended, until the first job from there on is known. */
+  /**
+   * The key at which the last sweep ended. Cleared once the due time of the first job beyond it is
+   * known.
+   */
   #unexploredFrom: string | undefined;
   /** No job in `#postponed` is due before this time. */
   #postponedDueAtMs = Infinity;
-  /** No other job outside the view is due before this time, except for the unexplored ones. */
+  /**
+   * No other job outside the view is due before this time, except those from `#unexploredFrom` on.
+   */
   #delayedDueAtMs = Infinity;
 
   constructor(private readonly keys: QueueKeys<T>) {}
 
   /**
-   * The watch has reported a put, or without `job` a delete. Returns whether the worker must wake up:
-   * the job is in view, or it is the next to come into view.
+   * Applies a put that the watch reported, or a delete if `job` is undefined. Returns whether the
+   * worker must wake up, because the job is in the view or is the next to enter it.
    */
   changed(name: string, job?: FoundJob<Value<T>>): boolean {
     this.#overtaken?.add(name);
@@ -103,7 +134,10 @@ export class JobView<T> {
     return this.#note(name, job, dueAtMs) || isNext;
   }
 
-  /** The worker is done with a job of {@link take}. Unless it was deleted, a sweep must find it again. */
+  /**
+   * Records that the worker is done with a job from {@link take}. Unless the job was deleted, a
+   * sweep must find it again.
+   */
   ended(name: string, isDeleted: boolean): void {
     this.#own.delete(name);
     if (!isDeleted) this.invalidate();
@@ -114,14 +148,17 @@ export class JobView<T> {
     this.#isIncomplete = true;
   }
 
-  /** Empties the view. The next look begins at the start of the queue. */
+  /** Empties the view. The next `rebuild` starts at the beginning of the queue. */
   forget(): void {
     this.#clear();
     this.#sweptAtMs = 0;
     this.invalidate();
   }
 
-  /** Scans the page of jobs that follows the view. False if there is none, or no room for it. */
+  /**
+   * Scans the next page of jobs into the view. Returns false if there are no more, or the view has
+   * no capacity for them.
+   */
   async extend(signal: AbortSignal): Promise<boolean> {
     if (this.#moreFrom === undefined || this.jobs.size > MAX_JOBS - PAGE_JOBS) return false;
     this.invalidate();
@@ -129,7 +166,10 @@ export class JobView<T> {
     return true;
   }
 
-  /** Undefined if the job turns out to be gone, or not due. */
+  /**
+   * Removes a job from the view so that the worker can claim it, reading its value first if
+   * necessary. Returns undefined if the job turns out to be deleted or not due.
+   */
   async take(
     job: Candidate<T>,
     signal: AbortSignal,
@@ -143,6 +183,7 @@ export class JobView<T> {
     return found;
   }
 
+  /** Returns whether at least `count` jobs in the view are due. */
   hasDue(count: number): boolean {
     if (this.jobs.size < count) return false;
     const nowMs = this.nowMs();
@@ -151,12 +192,15 @@ export class JobView<T> {
     return false;
   }
 
-  /** The time until the pause after the last sweep is over; 0 or less if it is. */
+  /** Returns the time until the next sweep is allowed, or 0 or less if it is allowed now. */
   sweepAllowedInMs(): number {
     return this.#sweepEveryMs - Math.abs(this.nowMs() - this.#sweptAtMs);
   }
 
-  /** The time until {@link catchUp} has work to do, provided that the watch reports every change. */
+  /**
+   * Returns the time until {@link catchUp} has work to do, provided that the watch reports every
+   * change.
+   */
   catchUpInMs(): number {
     const allowedInMs = this.sweepAllowedInMs();
     if (this.#unexploredFrom !== undefined) return allowedInMs;
@@ -164,8 +208,9 @@ export class JobView<T> {
   }
 
   /**
-   * Sweeps if a job outside the view may be due soon. Delayed jobs are explored only here, in place of
-   * a sweep, so a worker that must sweep anyway does not pay for it.
+   * Rebuilds the view if a job outside it may be due soon. If no sweep is needed yet, it first
+   * looks up the earliest delayed job. That lookup happens only here, so a worker that must sweep
+   * anyway does not pay for it.
    */
   async catchUp(count: number, signal: AbortSignal): Promise<void> {
     if (this.#unexploredFrom !== undefined && this.#sweepNeededInMs() > 0) {
@@ -174,20 +219,27 @@ export class JobView<T> {
         this.#delayedDueAtMs = Math.min(this.#delayedDueAtMs, firstDueAtMs(textOf(key)));
       this.#unexploredFrom = undefined;
     }
-    // The job that set this time has usually been renewed or finished since.
+    // Recompute the minimum, because the job that determined it has usually been renewed or
+    // finished since.
     this.#postponedDueAtMs = Infinity;
     for (const { dueAtMs } of this.#postponed.values())
       this.#postponedDueAtMs = Math.min(this.#postponedDueAtMs, dueAtMs);
     if (this.#sweepNeededInMs() <= 0) await this.look(count, signal);
   }
 
-  /** A sweep finds the jobs that are due in less than `SWEEP_MS`. */
+  /**
+   * Returns the time until a sweep is needed: when a job outside the view is due in less than
+   * `SWEEP_MS`.
+   */
   #sweepNeededInMs(): number {
     if (this.#isIncomplete || this.#moreFrom !== undefined) return 0;
     return Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs) - SWEEP_MS + 1 - this.nowMs();
   }
 
-  /** Builds the view anew: from the start of the queue if a sweep is due, or else from `#front`. */
+  /**
+   * Rebuilds the view with a scan: from the start of the queue if a sweep is allowed, and otherwise
+   * from `#scanStart`.
+   */
   async look(count: number, signal: AbortSignal, ranges?: Ranges): Promise<void> {
     const { connection } = this.keys;
     const beganMs = connection.nowMs();
@@ -209,7 +261,10 @@ export class JobView<T> {
     this.#sweepEveryMs = Math.min(Math.max(SWEEP_MS, everyMs), MAX_SWEEP_MS);
   }
 
-  /** Brings a page of jobs into view. Those that are unchanged since `before` keep their values. */
+  /**
+   * Scans about `wanted` jobs into the view. Jobs that are unchanged since `before` keep their
+   * cached values.
+   */
   async #scanKeys(
     gte: string,
     wanted: number,
@@ -220,10 +275,11 @@ export class JobView<T> {
     this.#moreFrom = undefined;
     const lt = sortable(this.nowMs() + SWEEP_MS);
     const overtaken = (this.#overtaken = new Set(this.#own));
-    // Without a limit, a scan would fetch a page ahead.
+    // Without a limit, the scan would prefetch another page.
     const limit = wanted + overtaken.size + this.#postponed.size + 1;
     const pageSize = limit > DEFAULT_PAGE_SIZE ? Math.min(limit, MAX_SCAN_LIMIT) : undefined;
-    // Among jobs at work the replicas always differ, and QUORUM would read those again one by one.
+    // The replicas always differ on jobs that are being processed, and QUORUM would reread those
+    // one by one.
     const consistency = ranges && gte !== FIRST_KEY ? 'ONE' : 'QUORUM';
     const range = { gte, lt, keysOnly: true, limit, pageSize, consistency, signal } as const;
     let [count, seen] = [0, 0];
@@ -246,7 +302,10 @@ export class JobView<T> {
     }
   }
 
-  /** Reads this job, and with it the unread ones that follow. Undefined unless it is due. */
+  /**
+   * Reads the value of `first`, and prefetches the unread jobs that follow it. Returns `first` if
+   * it still exists and is due.
+   */
   async #readFrom(
     first: Candidate<T>,
     signal: AbortSignal,
@@ -291,7 +350,10 @@ export class JobView<T> {
     return found;
   }
 
-  /** Whether the job is in view now. */
+  /**
+   * Adds a job to the view if it is due soon and fits. Otherwise records when or where to look for
+   * it. Returns whether the job is now in the view.
+   */
   #note(
     name: string,
     { key, value, version }: FoundJob<Value<T> | undefined>,
@@ -320,7 +382,7 @@ export class JobView<T> {
     return true;
   }
 
-  /** Returns the view as it was. */
+  /** Empties the view and returns its previous contents. */
   #clear(): ReadonlyMap<string, Candidate<T>> {
     const before = this.jobs;
     this.jobs = new Map();
@@ -337,12 +399,16 @@ export class JobView<T> {
     return this.#moreFrom !== undefined && name >= this.#moreFrom;
   }
 
+  /** Returns the wall time by the cluster's clock, which due times are based on. */
   nowMs(): number {
     return this.keys.connection.stamp().wallMs;
   }
 }
 
-/** Reads no more digits than a time has, so that no foreign key seems later than the jobs after it. */
+/**
+ * Parses the original due time from a job's key. It reads no more digits than a timestamp has, so
+ * that a malformed key never appears later than the jobs that follow it.
+ */
 function firstDueAtMs(name: string): number {
   return Number.parseInt(name.slice(0, AFTER_LAST_KEY.length), 10) || 0;
 }

@@ -1,3 +1,7 @@
+// The default strategy by which a queue worker selects jobs. A watch of the queue keeps the
+// worker's view (its cache of the oldest jobs) current. A sweep is a scan from the start of the
+// queue that rebuilds the view.
+
 import { KvError } from '../../core/errors.js';
 import { FIRST_KEY, textOf, type QueueKeys } from './job-record.js';
 import {
@@ -12,31 +16,45 @@ import { STEAL_AFTER_MS, type JobSharding } from './job-sharding.js';
 import { schedulerOf } from './scheduler.js';
 
 /**
- * With more jobs in view, the watch pauses between pages. It then needs fewer pages, and several
- * changes of one job arrive as one.
+ * With more jobs than this in the view, the watch pauses between pages. It then needs fewer pages,
+ * and several changes to one job arrive as one.
  */
 const BACKLOG_JOBS = 64;
 const BACKLOG_PAUSE_MS = 100;
-/** A lost claim shows that the view is stale. The watch pauses again after this many wins. */
+/**
+ * A failed claim shows that the view is stale, so the watch stops pausing until this many claims
+ * have succeeded.
+ */
 const CALM_WINS = 8;
-/** Nodes without watches may have been upgraded after this time. */
+/**
+ * How long to wait before trying again if the nodes do not support watches. They may have been
+ * upgraded by then.
+ */
 const WATCH_AGAIN_MS = 60_000;
-/** A healthy watch sends `resolved` about once a second. After this long without, scans resume. */
+/**
+ * A healthy watch sends `resolved` about once a second. After this long without one, periodic
+ * sweeps resume.
+ */
 const MAX_SILENCE_MS = 5_000;
 
 /**
- * Chooses jobs one by one, from a view that a watch keeps current. The watch tells of new jobs, and
- * of those that other workers have claimed. Unless it is known to report every change, the queue is
- * also swept periodically.
+ * Selects jobs one at a time. The watch reports new jobs, and those that other workers have
+ * claimed. Unless the watch is known to report every change, the queue is also swept periodically.
  */
 export class JobWatch<T> {
-  /** The next job is drawn at random from this many of the oldest. */
+  /** The next job is chosen at random from this many of the oldest. */
   #spread = 1;
-  /** Jobs that came between the last look and the start of the watch need another look. */
+  /**
+   * Tracks a period in which the watch was stopped and missed changes. It is 'open' until the watch
+   * runs again, and then 'ended' until a scan has found what was missed.
+   */
   #gap: 'open' | 'ended' | undefined;
-  /** The wall time at which the first `resolved` arrived, since the watch began or was reset. */
+  /** The wall time at which the first `resolved` arrived after the watch started or was reset. */
   #startedAtMs = Infinity;
-  /** Until this monotonic time the watch replaces periodic sweeps. Undefined until it is confirmed. */
+  /**
+   * The monotonic time until which the watch replaces periodic sweeps. Undefined until
+   * `#onResolved` confirms the watch.
+   */
   #trustedUntilMs: number | undefined;
 
   constructor(
@@ -45,13 +63,13 @@ export class JobWatch<T> {
     private readonly sharding: JobSharding,
   ) {}
 
-  /** The watch has been ended on purpose, and misses changes until it runs again. */
+  /** Records that the watch was stopped deliberately, and misses changes until it runs again. */
   interrupted(): void {
     this.#gap = 'open';
     this.#distrust();
   }
 
-  /** Scans the queue if the watch cannot have told everything. */
+  /** Scans the queue if the view may be missing jobs. Fast workers scan more jobs at once. */
   async refresh(isFast: boolean, signal: AbortSignal): Promise<void> {
     if (this.#refreshInMs() > 0) return;
     const count = isFast ? MAX_JOBS : PAGE_JOBS;
@@ -64,6 +82,10 @@ export class JobWatch<T> {
     }, signal);
   }
 
+  /**
+   * Returns a due job, or the milliseconds to wait before calling again. Prefers jobs that are
+   * assigned to this worker, and otherwise steals one that has been waiting.
+   */
   async next(signal: AbortSignal): Promise<NextJob<T>> {
     this.sharding.forgetIdle();
     for (;;) {
@@ -76,12 +98,18 @@ export class JobWatch<T> {
     }
   }
 
-  /** Workers that all try the oldest job would mostly lose. So one loss spreads them out. */
+  /**
+   * Widens the random choice after a failed claim, because workers that all try the oldest job
+   * would mostly conflict. Each success narrows it again.
+   */
   claimed(hasWon: boolean): void {
     this.#spread = hasWon ? Math.max(this.#spread - 1, 1) : PAGE_JOBS;
   }
 
-  /** Follows the changes of the queue until `signal` fires, or it is time to try again. */
+  /**
+   * Applies the queue's changes to the view, and calls `onChange` to wake the worker. Returns when
+   * `signal` fires or the watch should be restarted.
+   */
   async follow(signal: AbortSignal, onChange: () => void): Promise<void> {
     const { connection, jobs } = this.keys;
     let token = '';
@@ -107,24 +135,25 @@ export class JobWatch<T> {
     } catch (error) {
       this.#distrust();
       onChange();
-      // With nodes that cannot be watched, the scans do all the work.
+      // If the nodes do not support watches, periodic sweeps find all jobs.
       if (!(error instanceof KvError && error.code === 'NOT_SUPPORTED')) throw error;
       await connection.pause(WATCH_AGAIN_MS, signal);
     }
   }
 
   /**
-   * Returns whether a scan has become necessary.
+   * Handles a resolved timestamp, and returns whether a scan has become necessary.
    *
-   * A watch does not report a job that was on its feeder's disk when it began, and a scan misses that
-   * job until it reaches other replicas. A resolved timestamp after the start proves that it has, so
-   * it confirms the watch, and one more sweep completes the view.
+   * A watch does not report a job that its serving replica already had when the watch started, and
+   * a scan misses that job until it reaches other replicas. A resolved timestamp later than the
+   * start proves that it has reached them. It therefore confirms the watch, and one more sweep
+   * completes the view.
    */
   #resolved(atMs: number): boolean {
     const { connection } = this.keys;
     const hasGap = this.#gap === 'open';
     if (hasGap) this.#gap = 'ended';
-    // The minimum also follows a clock that is set back.
+    // Taking the minimum also handles a clock that is set back.
     this.#startedAtMs = Math.min(this.#startedAtMs, connection.wallMs());
     const wasConfirmed = this.#trustedUntilMs !== undefined;
     if (!wasConfirmed && atMs <= this.#startedAtMs) return hasGap;
@@ -142,14 +171,17 @@ export class JobWatch<T> {
     return (this.#trustedUntilMs ?? -Infinity) - this.keys.connection.nowMs();
   }
 
-  /** The time until `refresh` may have to scan; 0 or less if that is now. */
+  /** Returns the time until `refresh` may have to scan, or 0 or less if that is now. */
   #refreshInMs(): number {
     if (this.#gap === 'ended') return 0;
     const { view } = this;
     return Math.min(view.catchUpInMs(), Math.max(this.#trustedForMs(), view.sweepAllowedInMs()));
   }
 
-  /** Jobs of other workers count when they have been due for `stealAfterMs`. */
+  /**
+   * Returns a due job, or the milliseconds until one is due. A job that is assigned to another
+   * worker qualifies once it has been due for `stealAfterMs`.
+   */
   #choose(stealAfterMs: number): Candidate<T> | number {
     const nowMs = this.view.nowMs();
     const due: Candidate<T>[] = [];

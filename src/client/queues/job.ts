@@ -1,3 +1,6 @@
+// Runs one attempt at a queued job for a worker: claims the job, calls the handler while renewing
+// the job's lease, and stores the result.
+
 import { KvError } from '../../core/errors.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { guardedController, reasonOf } from '../reason.js';
@@ -14,22 +17,25 @@ import {
 import { isTransient } from '../pattern-context.js';
 import type { Job, JobHandler } from './queue-types.js';
 
-/** What the attempts of one worker share. */
+/** The settings and signals that all attempts of one worker share. */
 export interface Work<T> extends QueueKeys<T> {
   readonly retries: number;
   readonly backoffMs: number;
   readonly leaseMs: number;
   readonly timeoutMs: number | undefined;
-  /** Never throws. */
+  /** Passes an error to the application's `onError`. Never throws. */
   readonly report: (error: unknown, job?: Job) => void;
-  /** Fires when the worker takes no more jobs. */
+  /** Fires when the worker stops claiming jobs. */
   readonly stopping: AbortSignal;
   /** Fires when the deadline of `stop` has passed. */
   readonly aborting: AbortSignal;
 }
 
 export const MAX_BACKOFF_MS = 3_600_000;
-/** How long a handler has to end after a deadline or `close`, before its job goes on without it. */
+/**
+ * How long a handler has to return after a timeout or `close`, before the attempt continues without
+ * it.
+ */
 export const HANDLER_GRACE_MS = 500;
 const TIMEOUT_DETAILS = {
   outcome: 'unknown',
@@ -37,25 +43,32 @@ const TIMEOUT_DETAILS = {
 } as const;
 
 /**
- * One attempt at a job. To claim a job is to put off the time at which it is due, as with the
- * visibility timeout of SQS. If the worker dies, that time comes, and nobody needs to clean up.
+ * One attempt at a job. Claiming a job postpones its due time by the lease duration, like the
+ * visibility timeout of SQS. If the worker dies, the job simply becomes due again, so no cleanup is
+ * needed.
  */
 export class Attempt<T> {
   readonly startedAtMs: number;
+  /** The job's key as text. */
   readonly name: string;
   /** Whether this attempt has succeeded and deleted the job. */
   isFinished = false;
-  /** Aborts the signal of the job. */
+  /** Controls the `job.signal` that the handler receives. */
   readonly #controller = guardedController();
-  /** Whether the signal had fired when the handler ended, or was abandoned. */
+  /**
+   * Whether the signal had fired by the time the handler ended. Also true if the handler was
+   * abandoned.
+   */
   #wasInterrupted = true;
-  /** Set if the time limit is what has aborted the signal. */
+  /** Set if the job's time limit aborted the signal. */
   #timeoutError: KvError | undefined;
-  /** Set once the worker waits only `HANDLER_GRACE_MS` more for the handler. */
+  /** Cancels the `HANDLER_GRACE_MS` timer. Set once that grace period has started. */
   #cancelGrace: CancelTimer | undefined;
-  /** When the request was sent that last set the lease. */
+  /** The monotonic time at which the last successful claim or renewal was sent. */
   #leasedAtMs: number;
-  /** `#leasedAtMs` by the clock that counts sleep. */
+  /**
+   * The same moment by the sleep-aware clock, which keeps running while the machine is suspended.
+   */
   #confirmedAtMs: number;
   #wasRenewed = false;
 
@@ -70,25 +83,30 @@ export class Attempt<T> {
   }
 
   /**
-   * False if another worker was faster. A claim of unknown outcome may have used up an attempt, so
-   * it is sent again: that either takes effect, or finds the first one.
+   * Claims the job with a compare-and-set. Returns false if another worker got it first. A claim
+   * with an unknown outcome may have used up an attempt, so it is sent again. The retry either
+   * takes effect or finds that the first claim did.
    */
   async claim(): Promise<boolean> {
     const { jobs, connection, leaseMs, retries } = this.work;
     const { key, value, version } = this.found;
     const attempts = value.attempts + (value.attempts > retries ? 0 : 1);
     const hasWon = await this.#retrying(async () => {
-      // The fields have the order in which `jobCodec` decodes them, so a renewal needs no JSON merge.
+      // The fields are in the order in which the job codec decodes them, so that a renewal needs no
+      // JSON merge.
       const next = { data: value.data, dueAtMs: this.#in(leaseMs), attempts, claim: this.holder };
       const result = await jobs.cas(key, { expect: { version } }, next);
       return result.swapped || this.#holds(result.found?.value);
     });
-    // After a late answer little or nothing is left of the lease.
+    // After a slow response, little or none of the lease remains, so renew it first.
     if (!hasWon || connection.sleepClock.nowMs() - this.#confirmedAtMs < leaseMs / 2) return hasWon;
     return (await this.#retrying(() => this.#renew())) !== undefined;
   }
 
-  /** Rejects if the result cannot be stored. The job then comes back when its lease ends. */
+  /**
+   * Runs the handler, and then deletes the job, requeues it or makes it a dead letter. Rejects if
+   * the result cannot be stored. The job then becomes due again when its lease expires.
+   */
   async run(handler: JobHandler<T>, onHandled: () => void): Promise<void> {
     const { connection, retries, backoffMs, aborting } = this.work;
     const { leaving } = connection;
@@ -100,8 +118,9 @@ export class Attempt<T> {
     // A handler whose signal has fired may have returned in the middle of its work.
     if (thrown === undefined && !this.#wasInterrupted) return this.#finish();
     const reason: unknown = this.#controller.signal.reason;
-    // The handler may also have done all its work, and without retries no job may be done twice. A
-    // throw after `close` does not prove otherwise: any request of the handler fails then.
+    // The handler may also have completed its work, and with `retries: 0` a job must not run twice.
+    // Only a throw after the deadline of `stop` shows that it did not. A throw after `close` proves
+    // nothing, because all of the handler's requests fail then.
     const mayRunAgain = retries > 0 || (thrown !== undefined && reason === aborting.reason);
     const isShutdown = this.#wasInterrupted && (aborting.aborted || leaving.aborted);
     if (isShutdown && mayRunAgain && !this.#timeoutError) return this.giveBack(0);
@@ -110,14 +129,14 @@ export class Attempt<T> {
     return this.#release(before + 1, delayMs);
   }
 
-  /** Puts the job back without counting this attempt: the job is not to blame for a stop. */
+  /** Requeues the job without counting this attempt, because a shutdown is not the job's fault. */
   giveBack(delayMs: number): Promise<void> {
     return this.#release(this.found.value.attempts, delayMs);
   }
 
   /**
-   * Runs the handler until it ends, or is abandoned after the time limit or `close`. Resolves with
-   * its error as text, if it has thrown one of its own.
+   * Runs the handler until it ends, or until it is abandoned after the time limit or `close`.
+   * Resolves with the text of the handler's error if it threw before its time limit.
    */
   async #handle(handler: JobHandler<T>): Promise<string | undefined> {
     const { connection, timeoutMs, report } = this.work;
@@ -139,7 +158,7 @@ export class Attempt<T> {
     };
     const cancelTimeout =
       timeoutMs === undefined ? undefined : connection.timers.after(timeoutMs, timeOut);
-    // A handler whose signal has fired earlier has had its time to end.
+    // If the signal fired earlier, the handler has already had time to return.
     const onClose = {
       abort: (reason: unknown) => (signal.aborted ? abandon(undefined) : interrupt(reason)),
     };
@@ -156,7 +175,8 @@ export class Attempt<T> {
   }
 
   async #call(handler: JobHandler<T>, job: Job): Promise<string | undefined> {
-    // Set in a microtask, which runs after the end of a handler that has settled before the abort.
+    // The flag is set in a microtask, so that a handler that settled just before the abort does not
+    // count as interrupted.
     let isAborted = false;
     job.signal.addEventListener('abort', () => {
       void Promise.resolve().then(() => (isAborted = true));
@@ -173,6 +193,10 @@ export class Attempt<T> {
     }
   }
 
+  /**
+   * Renews the lease periodically, and aborts the job's signal if it is lost. Returns a function
+   * that stops the renewals.
+   */
   #keepLease(): () => void {
     const { connection, leaseMs, report, aborting } = this.work;
     const { timers } = connection;
@@ -202,16 +226,17 @@ export class Attempt<T> {
       stopGuard();
       releaseFrom(aborting, this.#controller);
     };
-    // A lease that ran out during the grace period would look like a crash.
+    // Keep renewing during the grace period, because an expired lease would look like a crash.
     this.#controller.signal.addEventListener('abort', () => this.#cancelGrace ?? stop());
     abortWith(aborting, this.#controller);
     return stop;
   }
 
-  /** The job is done, whoever holds it by now. */
+  /** Deletes the completed job, even if another worker has claimed it in the meantime. */
   async #finish(): Promise<void> {
     const { jobs, ids } = this.work;
-    // The id goes first. After a crash in between, the job comes back, but an id would stay for ever.
+    // Delete the id first. After a crash between the two deletes, the job runs again, whereas a
+    // leftover id would stay forever.
     const id = givenIdIn(this.name);
     if (id) await this.#retrying(() => ids.cas(id, { expect: { value: this.name } }, undefined));
     // A plain delete is cheaper, but could lose to a renewal that is in flight.
@@ -226,7 +251,10 @@ export class Attempt<T> {
     );
   }
 
-  /** Writes the dead letter, then deletes the job. After a crash the next worker repeats both. */
+  /**
+   * Writes the dead letter, and then deletes the job. After a crash, the next worker repeats both
+   * steps.
+   */
   #bury(error: string): Promise<void> {
     return this.#retrying(async () => {
       const held = await this.#renew();
@@ -237,7 +265,10 @@ export class Attempt<T> {
     });
   }
 
-  /** Resolves with the record; undefined if this attempt no longer holds the job. */
+  /**
+   * Extends the lease. Resolves with the record, or undefined if this attempt no longer holds the
+   * job.
+   */
   async #renew(): Promise<JobRecord<T> | undefined> {
     const { connection, leaseMs } = this.work;
     const sentMs = connection.nowMs();
@@ -250,7 +281,7 @@ export class Attempt<T> {
     return record;
   }
 
-  /** Changes the job if this attempt still holds it. Resolves with what the key then has. */
+  /** Updates the job if this attempt still holds it. Resolves with the key's resulting value. */
   async #change(update: (held: JobRecord<T>) => JobRecord<T> | undefined) {
     const { jobs } = this.work;
     return (await jobs.atomic(this.found.key, (held) => (this.#holds(held) ? update(held) : held)))
@@ -261,7 +292,10 @@ export class Attempt<T> {
     return !(record instanceof Unreadable) && record?.claim === this.holder;
   }
 
-  /** Outlasts failures of the cluster. A worker that is stopping or closing tries once more. */
+  /**
+   * Retries a request after transient failures. Once the worker is stopping, it tries only once
+   * more.
+   */
   async #retrying<R>(request: () => Promise<R>): Promise<R> {
     const { connection, stopping, report } = this.work;
     for (let failures = 0; ; failures++) {
@@ -270,7 +304,8 @@ export class Attempt<T> {
         return await request();
       } catch (error) {
         if (isLast || !isTransient(error)) throw error;
-        // The plain delete of a finished job makes its key refuse requests that were sent before.
+        // After the plain delete of a finished job, its key refuses requests that were sent
+        // earlier. That is expected, so retry immediately without reporting it.
         if (failures === 0 && error.code === 'REFUSED') continue;
         report(error);
         await connection.pause(connection.backoffMs(failures), stopping);

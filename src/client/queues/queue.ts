@@ -43,9 +43,13 @@ const MAX_ID_BYTES = 256;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 
 /**
- * A queue with one key for each job, which holds all of its state. So every step of a job is one
- * compare-and-set, and a crash leaves nothing half done. The key begins with the time at which the
- * job is first due: a scan finds old jobs first, and can end before the delayed ones.
+ * Implements `kv.queue`. Each job is one key that holds all of its state, so every state change is
+ * one compare-and-set and a crash leaves nothing half done. The key starts with the time at which
+ * the job is first due. A scan therefore finds the oldest jobs first, and can stop before the
+ * delayed ones.
+ *
+ * A job with a caller-supplied id also has an index entry, `id/ID`, which is written in the same
+ * transaction. A job that runs out of attempts moves to `dead/` as a dead letter.
  */
 export function queueOn<T>(context: PatternContext): Queue<T> {
   const { connection } = context;
@@ -57,7 +61,8 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
   const add = async (data: T, options: AddOptions): Promise<AddResult> => {
     const { id, delayMs, json } = checkJob(keys, data, options);
     if (!connection.isGreeted) {
-      // A job is due by the cluster's clock.
+      // Due times use the cluster's clock, which is known only after the first handshake with a
+      // node.
       await connection.greeted(context.timeoutMs);
       return add(jsonCodec.decode(json) as T, { id, delayMs });
     }
@@ -93,11 +98,12 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
   };
   const remove = async (id: string): Promise<void> => {
     const key = (await ids.get(id)) ?? id;
-    // First, because only its dead letter tells of such a value.
+    // Delete an unreadable value first, because its dead letter is the only pointer to it.
     await unreadable.delete(key);
     try {
       if (key !== id) {
-        // All at once: after a crash between two deletes, the id would stay for ever.
+        // Use a transaction, because a crash between separate deletes would leave the id behind
+        // forever.
         const withId = ids.transaction().check(id, { value: key }).delete(id);
         if ((await withId.in(jobs).delete(key).in(dead).delete(key).commit()).committed) return;
       }
@@ -131,7 +137,8 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
           error = `The key ${keys.prefix}dead/${key} does not hold a dead letter.`,
           failedAtMs = entry.version.wallMs,
         } = objectIn<DeadLetter<T>>(entry.value);
-        // A letter has lost its id if its job was removed while it failed. Then its key names it.
+        // A dead letter has no id entry if its job was removed while it was failing. Its key then
+        // serves as its id.
         const givenId = givenIdIn(key);
         const id = givenId && (await ids.get(givenId)) === key ? givenId : key;
         yield { id, data: data as T, attempts, error, failedAtMs };
@@ -146,6 +153,7 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
       return connection.call(() => remove(id));
     },
   };
+  // This internal method lets transactions and sagas add a job as part of their commit.
   return Object.assign(queue, {
     [INSERT]: (data: T, options: AddOptions) => insertOf(keys, data, options),
   });
@@ -186,11 +194,17 @@ function newJob<T>({ connection }: QueueKeys<T>, data: T, delayMs: number) {
 }
 
 interface JobInsert extends Insert {
-  /** The state of the job that had the id already, at the last attempt to commit. */
+  /**
+   * The state of the job that already had this id at the last commit attempt, or undefined if the
+   * id was free.
+   */
   existing: JobState | undefined;
 }
 
-/** The dead letter with the key `replaced` does not keep the id taken. */
+/**
+ * Builds the transaction items that add a job unless its id is in use. `replaced` is the key of a
+ * dead letter that is being requeued, which does not count as using the id.
+ */
 function insertOf<T>(
   keys: QueueKeys<T>,
   given: T,
@@ -199,11 +213,11 @@ function insertOf<T>(
 ): JobInsert {
   const { jobs, dead, ids, connection } = keys;
   const { id, delayMs, json } = checkJob(keys, given, options);
-  // A copy: the caller may change its object before the commit.
+  // Copy the data, because the caller may modify its object before the commit.
   const data = jsonCodec.decode(json) as T;
   const stateAt = async (key: string, request: TransactionOptions) => {
     const linear = { ...request, ...LINEARIZABLE };
-    // In this order, because a dead letter is written before its job is deleted.
+    // Read the job first, because a dead letter is written before its job is deleted.
     const job = await jobs.get(key, linear);
     if (job !== undefined) return stateOf(job, connection.stamp().wallMs);
     return (await dead.withCodec(bytesCodec).getEntry(key, linear)) && 'dead';
@@ -221,6 +235,7 @@ function insertOf<T>(
       const put = { key: storedKeyIn(jobs, key), expect: NO_BYTES, write };
       if (id === undefined) return [put];
       const idKey = storedKeyIn(ids, id);
+      // An earlier item of the same transaction already uses this id.
       if (partFor(idKey, earlier)) return [];
       const last = await ids.getEntry(id, { ...request, ...LINEARIZABLE });
       const expect = expectVersion(last?.version);

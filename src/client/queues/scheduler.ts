@@ -2,7 +2,7 @@ import { Permit, Window } from '../../core/load/window.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { Connection } from '../connection.js';
 
-/** The cost of this many scans fits into the scan queue of a replica. */
+/** Limits concurrent scans to a number that fits in a replica's scan queue. */
 const SCAN_WINDOW = { calls: 32, bytes: Infinity };
 /** No timer reports a jump of the wall clock, so it is read this often. */
 const CLOCK_CHECK_MS = 100;
@@ -12,7 +12,10 @@ interface Alarm {
   readonly wake: () => void;
 }
 
-/** Schedules the scans and wake-ups of all workers of a connection, which may have thousands. */
+/**
+ * Schedules the scans and wake-ups of all job queue workers of one connection, which may have
+ * thousands.
+ */
 export class Scheduler {
   readonly #scans = new Window(SCAN_WINDOW);
   readonly #alarms = new Set<Alarm>();
@@ -21,8 +24,8 @@ export class Scheduler {
   constructor(private readonly connection: Connection) {}
 
   /**
-   * Runs `scan` when few enough others are in flight, unless `signal` fires first. Otherwise workers
-   * that start together would overload the replicas.
+   * Runs `scan` once a permit is available, unless `signal` fires first. Without this limit,
+   * workers that start together would overload the replicas.
    */
   async scanInTurn(scan: () => Promise<void>, signal: AbortSignal): Promise<void> {
     const { connection } = this;

@@ -1,26 +1,31 @@
+// Keeps a job that crashes its queue worker (a poison job) from using up the attempts of other
+// jobs. A suspect is a job whose lease has expired, which means that it may have caused a crash.
+
 import type { DueJobs } from './due-jobs.js';
 import type { Attempt } from './job.js';
 import { stateOf, textOf, type FoundJob, type QueueKeys } from './job-record.js';
 import type { Value } from './job-view.js';
 
 /**
- * A handler may take hours. So a running suspect holds up the next one only for this long: a minute
- * in its own worker, and briefly in the other workers of the connection.
+ * A handler may take hours, so a running suspect blocks the next one only for a limited time: a
+ * minute in its own worker, and 5 seconds in the connection's other workers.
  */
 const OWN_WORKER_MS = 60_000;
 const OTHER_WORKER_MS = 5_000;
 
-/** By connection: the suspects that run, each with the `Suspects` of its worker. */
+/** For each connection, maps the running suspects to the `SuspectJobs` of their workers. */
 const runningOn = new WeakMap<object, Map<Pick<Attempt<unknown>, 'startedAtMs'>, object>>();
 
 /**
- * A job whose lease has run out is a suspect: it may have crashed its process. If the jobs of a dead
- * worker ran together again, one of them could use up the attempts of all. So suspects run one at a
- * time. Other jobs run beside them: one that is caught in a crash loses an attempt, and is then a
- * suspect itself.
+ * Makes a worker run suspects one at a time. If all jobs of a crashed worker ran together again,
+ * one of them could use up the attempts of all. Other jobs still run alongside a suspect. If one is
+ * caught in a crash, it loses an attempt and becomes a suspect itself.
  */
 export class Suspects<T> {
-  /** The suspects that wait, oldest first. They are not claimed, so any worker may run them. */
+  /**
+   * The keys of the waiting suspects, oldest first. They are not claimed, so any worker may run
+   * them.
+   */
   readonly #deferred = new Map<string, Uint8Array>();
   readonly #running: Map<Pick<Attempt<T>, 'startedAtMs'>, object>;
 
@@ -43,7 +48,7 @@ export class Suspects<T> {
     return this.#deferred.size > 0;
   }
 
-  /** Whether it is the turn of a suspect that was deferred. */
+  /** Whether a deferred suspect may start now. */
   get hasNext(): boolean {
     return this.hasDeferred && this.mayStart;
   }
@@ -53,7 +58,10 @@ export class Suspects<T> {
     this.due.deferred(textOf(key));
   }
 
-  /** Reads the oldest deferred job again. Undefined if another worker has taken it meanwhile. */
+  /**
+   * Rereads and returns the oldest deferred job, or undefined if another worker has taken it in the
+   * meantime.
+   */
   async next(signal: AbortSignal): Promise<FoundJob<Value<T>> | undefined> {
     const { jobs, connection } = this.keys;
     const [name, key] = this.#deferred.entries().next().value as [string, Uint8Array];
@@ -68,7 +76,7 @@ export class Suspects<T> {
     this.#running.set(attempt, this);
   }
 
-  /** Does nothing if the attempt was no suspect. */
+  /** Does nothing if the attempt's job was not a suspect. */
   ended(attempt: Attempt<T>): void {
     this.#running.delete(attempt);
   }

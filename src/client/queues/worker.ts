@@ -1,3 +1,7 @@
+// Implements `queue.work`. A worker runs two loops: one watches the queue, and the other picks due
+// jobs and starts an attempt for each, up to its concurrency limit. Suspects, which are jobs whose
+// lease expired and that may have crashed their previous worker, run one at a time.
+
 import { KvError } from '../../core/errors.js';
 import { callGuarded, reasonOf } from '../reason.js';
 import { checkFunction, checkInteger } from '../requests/request-options.js';
@@ -14,15 +18,21 @@ import { Suspects } from './suspects.js';
 import { Tasks } from '../tasks.js';
 import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js';
 
-/** How often a worker checks whether it is the turn of a deferred suspect. That sends nothing. */
+/** How often a worker checks whether a deferred suspect may start. The check sends no request. */
 const SUSPECT_CHECK_MS = 100;
-/** A worker is fast if it ends a job at least this often, all its handlers together. */
+/**
+ * A worker counts as fast if its handlers together finish a job at least this often. Fast workers
+ * claim ranges of jobs from a backlog.
+ */
 const FAST_MS = 8;
 const DAY_MS = 86_400_000;
-/** How long `stop` waits for giving back the jobs of handlers that have not ended. */
+/** How long `stop` waits for the jobs of unfinished handlers to be requeued. */
 const GIVE_BACK_MS = 500;
 
-/** `keys` must keep working while the connection closes, so that running jobs can be given back. */
+/**
+ * Starts a worker. `keys` must keep working while the connection closes, so that running jobs can
+ * be requeued.
+ */
 export function startWorker<T>(
   keys: QueueKeys<T>,
   handler: JobHandler<T>,
@@ -34,6 +44,7 @@ export function startWorker<T>(
   return new Worker(keys, handler, options);
 }
 
+/** The default `onError`. It ignores handler failures and retryable errors. */
 function warnIfLasting(error: unknown, job?: Job): void {
   if (job !== undefined || (error instanceof KvError && error.retryable)) return;
   process.emitWarning(
@@ -48,14 +59,20 @@ class Worker<T> implements QueueWorker {
   readonly #due: DueJobs<T>;
   readonly #sharding: JobSharding;
   readonly #suspects: Suspects<T>;
+  /** Aborted when the worker stops claiming jobs. */
   readonly #stopping = new AbortController();
+  /** Aborted when the timeout of `stop` elapses, which interrupts the running handlers. */
   readonly #aborting = new AbortController();
-  /** Attempts until their results are stored. */
+  /** The attempts whose results have not been stored yet. */
   readonly #running = new Set<Attempt<T>>();
   /** The attempts that count against `concurrency`: those whose handlers are still awaited. */
   readonly #handling = new Set<Attempt<T>>();
   readonly #tasks: Tasks;
   #wake: (() => void) | undefined;
+  /**
+   * Whether `#notify` was called during the current iteration, in which case the loop must not
+   * sleep.
+   */
   #hasNews = false;
   /** A moving average of the time that a handler takes. */
   #handlerMs = 0;
@@ -92,7 +109,7 @@ class Worker<T> implements QueueWorker {
 
   async stop(options?: StopOptions): Promise<void> {
     const { connection } = this.#work;
-    // As a listener of SIGTERM it gets the name of the signal.
+    // When `stop` is registered as a SIGTERM listener, it receives the signal's name.
     if (typeof options !== 'string') reportUnknown(connection, 'worker.stop', KNOWN.stop, options);
     const timeoutMs = options?.timeoutMs;
     const deadline = new AbortController();
@@ -107,13 +124,17 @@ class Worker<T> implements QueueWorker {
     return this.stop();
   }
 
+  /**
+   * Enforces the timeout of `stop`: interrupts the handlers, requeues their jobs, and finally
+   * aborts `deadline`.
+   */
   async #abortAfter(timeoutMs: number, deadline: AbortController): Promise<void> {
     const { connection, report, retries } = this.#work;
     await connection.pause(timeoutMs, this.#tasks.over);
     this.#aborting.abort(new KvError('CANCELLED', 'The worker was stopped.'));
     await connection.pause(HANDLER_GRACE_MS, this.#tasks.over);
-    // If the leases of running jobs ran out, the next worker would take this stop for a crash. So
-    // they go back, unless they must not run twice.
+    // If the leases of running jobs expired, the next worker would mistake this stop for a crash.
+    // Requeue the jobs, unless they must not run twice.
     if (retries > 0)
       for (const attempt of this.#handling)
         this.#tasks.start(() => attempt.giveBack(GIVE_BACK_MS).catch(report));
@@ -121,9 +142,10 @@ class Worker<T> implements QueueWorker {
     deadline.abort();
   }
 
+  /** Runs one iteration of the main loop: starts the next job, or sleeps until there may be one. */
   async #takeJob(signal: AbortSignal): Promise<void> {
     this.#hasNews = false;
-    // The next job is claimed while the result of the last one is stored.
+    // The next job can be claimed while the result of the previous one is still being stored.
     const hasRoom =
       this.#handling.size < this.#concurrency && this.#running.size < 2 * this.#concurrency;
     if (!hasRoom) return this.#rest();
@@ -145,7 +167,8 @@ class Worker<T> implements QueueWorker {
     if (isSuspect) this.#suspects.started(attempt);
     this.#running.add(attempt);
     this.#handling.add(attempt);
-    // As a call, so that `close` waits until the job is finished or given back.
+    // Run it as a call of the connection, so that `close` waits until the job is finished or
+    // requeued.
     this.#tasks.start(() => this.#work.connection.call(() => this.#run(attempt)));
   }
 
@@ -173,7 +196,10 @@ class Worker<T> implements QueueWorker {
     this.#notify();
   }
 
-  /** Scans for due jobs end at the present time, and never reach keys that begin with a letter. */
+  /**
+   * Moves away invalid values whose keys sort after all timestamps, such as keys that start with a
+   * letter. Scans for due jobs end at the current time and never reach them.
+   */
   async #setAsideStrays(signal: AbortSignal): Promise<void> {
     const strays = this.#work.jobs.scan({ gte: AFTER_LAST_KEY, signal });
     for await (const { key, value, version } of strays)
@@ -188,7 +214,7 @@ class Worker<T> implements QueueWorker {
     });
   }
 
-  /** Runs `step` once, and again after each failure of the cluster. */
+  /** Runs `step` once, retrying it after transient failures. */
   async #untilDone(step: () => Promise<void>): Promise<void> {
     while (!this.#stopping.signal.aborted) {
       try {
@@ -211,7 +237,7 @@ class Worker<T> implements QueueWorker {
     this.#wake?.();
   }
 
-  /** Waits for `#notify`. */
+  /** Waits until `#notify` is called or `maxWaitMs` elapses. */
   async #rest(atMostMs?: number): Promise<void> {
     if (this.#hasNews) return;
     const cancel =

@@ -1,3 +1,7 @@
+// The SDK's retry and hedging state machine. It decides which node a request is sent to, and
+// whether a failure leads to an immediate retry, a backoff or an error. `ClientOperation` extends
+// it for gets, writes and commits, and `PageAttempts` for the pages of scans and watches.
+
 import { ERROR_CODES, type ErrorCode } from '../../core/errors.js';
 import type { CallKind, NodeAnswer } from '../../io/messages/link.js';
 import type { Connection } from '../connection.js';
@@ -8,30 +12,32 @@ import { FAILURES_OF_THE_NODE, isOpen, type PastAttempt } from './attempts.js';
 import type { HedgedRequest } from './hedging.js';
 
 /**
- * Where a request is. In any phase it ends if its caller cancels it. While `asking`, `pausing` or
- * `draining`, the success of any open attempt leads to `answered`.
+ * The state of a request. Cancellation ends it in any phase. In `asking`, `pausing` or `draining`,
+ * the success of any attempt in flight leads to `answered`.
  *
  *   phase     event                                                  next
- *   queued    it starts                                              asking
- *   asking    the node is silent, and another is asked as well       asking
+ *   queued    the request starts                                     asking
+ *   asking    the node is silent, so a hedged attempt is sent        asking
  *             the first node fails, and another is healthy           asking
- *             any other refusal that may pass                        pausing
- *             a refusal that will not pass                           draining, or ended
- *   pausing   the backoff is over, and the retry budget has room     asking
+ *             any other retryable error                              pausing
+ *             a non-retryable error                                  draining, or ended
+ *   pausing   the backoff ends, and the retry budget allows a retry  asking
  *             too little time is left for an attempt                 draining, or ended
- *   draining  an attempt that was still open is refused              ended, or pausing
- *   answered  the caller gets the result; a get may hold it a while  ended
+ *   draining  an earlier attempt that was in flight fails            ended, or pausing
+ *   answered  the result is delivered, which a get may delay         ended
  *
- * A request is `draining` if it makes no further attempt, but an earlier one is still open. If there
- * is no node to ask, it is `pausing` in place of `asking`.
+ * `asking` means that an attempt is in flight. `draining` means that no further attempt will be
+ * made, but an earlier one is still in flight. If no node is available, the request goes to
+ * `pausing` instead of `asking`.
  */
 type Phase = 'queued' | 'asking' | 'pausing' | 'draining' | 'answered' | 'ended';
 
-/** Why a request has not succeeded so far. */
+/** The reason why a request has not succeeded so far. */
 interface Setback extends Pick<NodeAnswer, 'message' | 'receipt'> {
   readonly code: ErrorCode;
 }
 
+/** A node's error response to one attempt. */
 type Refusal = Setback & Pick<NodeAnswer, 'outcome' | 'isUnsent'>;
 
 /** With less time left than this, no further attempt is made. */
@@ -41,13 +47,14 @@ const NO_ATTEMPTS: readonly PastAttempt[] = [];
 const NO_ANSWER: Setback = { code: 'TIMED_OUT', message: '', receipt: undefined };
 
 /**
- * The attempts of one request: which node is asked when, and what follows a refusal. A subclass
- * makes the calls and keeps the time. A `Call` is the object that stands for one attempt.
+ * Runs the attempts of one request. A subclass sends them and provides the timer. `Call` is the
+ * type of the object that identifies one attempt.
  *
- * An attempt at a silent node stays open while another node is asked (`hedging.ts`). The first
- * success counts, and the other attempts are cancelled.
+ * When a request is hedged (`hedging.ts`), the attempt at the silent node stays in flight. The
+ * first success wins, and the other attempts are canceled.
  */
 export abstract class AttemptLoop<Call extends object> implements HedgedRequest {
+  // Routing (`ClusterMap.route`) and hedging read these fields to choose a node.
   abstract readonly kind: CallKind;
   abstract readonly key: Uint8Array;
   abstract readonly keyHash: number;
@@ -56,12 +63,14 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   abstract readonly batchedBytes: number;
   abstract readonly sharesCoordinator: boolean;
 
-  /** The attempts that were refused or hedged. Routing prefers other nodes. */
+  /** The attempts that failed or were hedged. Routing prefers other nodes. */
   tried = NO_ATTEMPTS;
   protected phase: Phase = 'queued';
   protected setback = NO_ANSWER;
+  /** The number of backoffs so far, which determines the length of the next one. */
   protected pauses = 0;
-  // The latest attempt. It is in fields, so that a request that succeeds at once needs no object for it.
+  // The latest attempt is kept in separate fields, so that a request that succeeds on the first try
+  // allocates no object for it.
   #call: Call | undefined = undefined;
   #node: NodeState | undefined = undefined;
   #sentAtMs = 0;
@@ -73,19 +82,22 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   ) {}
 
   protected abstract newCall(timeoutMs: number): Call;
-  /** The answer must be passed to {@link accept} or {@link refused}, after this has returned. */
+  /**
+   * Sends an attempt. The subclass must pass the response to {@link onAttemptSucceeded} or
+   * {@link onAttemptFailed}, but only after this method has returned.
+   */
   protected abstract send(node: NodeState, call: Call, nowMs: number, timeoutMs: number): void;
   protected abstract cancel(node: NodeState, call: Call): void;
-  /** Has {@link wake} called at `atMs`, in place of any earlier time. Infinity: never. */
+  /** Schedules {@link wake} for `atMs`, replacing any earlier schedule. Infinity means never. */
   protected abstract sleepUntil(atMs: number): void;
-  /** Ends the request with the error that `setback` and `tried` describe. */
+  /** Ends the request with an error built from `lastError` and `tried`. */
   protected abstract giveUp(): void;
 
   get hasEnded(): boolean {
     return this.phase === 'ended';
   }
 
-  /** False once answers no longer matter. */
+  /** False once the request has succeeded or ended, after which responses are ignored. */
   protected get awaitsAnswer(): boolean {
     return this.phase !== 'answered' && this.phase !== 'ended';
   }
@@ -97,23 +109,24 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     else this.#ask(node, nowMs);
   }
 
+  /** Handles the timer: considers a hedge if an attempt is in flight, and otherwise retries. */
   wake(nowMs: number): void {
     if (this.phase === 'asking') this.#hedge(this.#node as NodeState, nowMs);
     else this.retry(nowMs);
   }
 
-  /** The node for the next attempt; undefined if there is none. */
+  /** Returns the node for the next attempt, or undefined if none is available. */
   protected route(nowMs: number): NodeState | undefined {
     return this.connection.map.route(this, nowMs);
   }
 
-  /** The node to ask as well, while `node` has not answered; undefined to go on waiting. */
+  /** Returns a node to hedge to while `node` has not responded, or undefined to keep waiting. */
   protected second(node: NodeState, sentAtMs: number, nowMs: number): NodeState | undefined {
     return this.connection.hedging.second(this, node, sentAtMs, nowMs);
   }
 
   #ask(node: NodeState, nowMs: number): void {
-    // Choosing a node may call back the caller, who may cancel.
+    // Choosing a node may run an application callback, which may have canceled the request.
     if (this.hasEnded) return;
     const timeoutMs = Math.max(Math.ceil(this.deadlineMs - nowMs), 1);
     const call = this.newCall(timeoutMs);
@@ -138,12 +151,12 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     this.#ask(other, nowMs);
   }
 
-  /** Whether `call` is the latest attempt, and unanswered. */
+  /** Whether `call` is the latest attempt and is still in flight. */
   protected isLatest(call: Call): boolean {
     return this.phase === 'asking' && call === this.#call;
   }
 
-  /** Takes the success of an attempt, and notes how long its node took. */
+  /** Records that an attempt has succeeded, and how long its node took. */
   protected accept(call: Call): void {
     const nowMs = this.connection.nowMs();
     let node = this.#node as NodeState;
@@ -157,6 +170,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     node.times[this.callClass].measured(nowMs - sentAtMs, nowMs);
   }
 
+  /** Records that an attempt has failed, and decides what to do next. */
   protected refused(call: Call, refusal: Refusal): void {
     if (!this.isLatest(call)) return this.#refusedLate(call, refusal);
     const { code, outcome, message, receipt } = refusal;
@@ -171,13 +185,14 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     const sentAtMs = this.#sentAtMs;
     this.tried = [...this.tried, { node, call, sentAtMs, outcome, code, message, receipt }];
     if (code === 'QUARANTINED') node.quarantined = true;
-    // A timeout may be due to a busy key, a long page or a short deadline. Only a probe can tell.
+    // A timeout may be due to a hot key, a long page or a short deadline, so it does not count
+    // against the node. Only a probe can tell whether the node is slow.
     else if (FAILURES_OF_THE_NODE.has(code) && code !== 'TIMED_OUT') node.failed(nowMs);
     this.#goOn(node, nowMs);
     if (code === 'NO_QUORUM' && !this.hasEnded) this.lacksQuorum(node, nowMs);
   }
 
-  /** The refusal of an attempt that was hedged can show that this attempt did not take effect. */
+  /** Records the failure of an earlier, hedged attempt, which may prove that it had no effect. */
   #refusedLate(call: Call, { code, outcome, message, receipt }: Refusal): void {
     const attempt = this.tried.find((past) => past.call === call);
     if (attempt === undefined) return;
@@ -185,17 +200,20 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     if (this.phase === 'draining') this.#goOn(attempt.node, this.connection.nowMs());
   }
 
-  /** `node` has found too few replicas. It may be the one that is cut off. */
+  /**
+   * Called when `node` could not reach enough replicas. That node may itself be the one that is
+   * partitioned, so it is marked as suspect.
+   */
   protected lacksQuorum(node: NodeState, _nowMs: number): void {
     this.connection.lagging.suspect(node, this.key);
   }
 
-  /** Whether another attempt may succeed after a refusal with this code. */
+  /** Whether another attempt may succeed after an error with this code. */
   protected mayPass(code: ErrorCode): boolean {
     return ERROR_CODES[code].retryable || FAILURES_OF_THE_NODE.has(code);
   }
 
-  /** Decides what follows a refusal by `node`. */
+  /** Chooses between retrying now, backing off and giving up, after an error from `node`. */
   #goOn(node: NodeState, nowMs: number): void {
     const { code } = this.setback;
     if (!this.mayPass(code)) return this.drain();
@@ -209,7 +227,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     else this.pause(nowMs);
   }
 
-  /** Makes another attempt if the retry budget allows it, else pauses. */
+  /** Makes another attempt if the retry budget allows it, and otherwise backs off. */
   protected retry(nowMs: number): void {
     if (this.deadlineMs - nowMs < MIN_ATTEMPT_MS) return this.timeOut();
     const node = this.route(nowMs);
@@ -218,6 +236,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     else this.#ask(node, nowMs);
   }
 
+  /** Backs off because no node is connected. */
   #awaitNode(nowMs: number): void {
     const { connection } = this;
     if (!this.tried.some(isOpen)) {
@@ -237,14 +256,15 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     this.sleepUntil(nowMs + Math.min(delayMs, remainingMs / 2));
   }
 
-  /** Too little time is left for another attempt. */
+  /** Called when too little time is left for another attempt. */
   protected timeOut(): void {
     this.drain();
   }
 
   /**
-   * Gives up, unless an earlier attempt is open. A hedge is never `fresh`, and may reach an earlier
-   * release. So it may be refused while the first attempt succeeds.
+   * Gives up, unless an earlier attempt is still in flight. That attempt may succeed although the
+   * hedged one was rejected: a hedge may reach a node with an older release, and it never has the
+   * `fresh` flag, which tells a node that no other attempt can take effect.
    */
   protected drain(): void {
     if (!this.tried.some(isOpen)) return this.giveUp();
@@ -252,7 +272,10 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     this.sleepUntil(Infinity);
   }
 
-  /** Includes the latest attempt. Those without an answer say how long they have waited. */
+  /**
+   * Returns all attempts, including the latest. Those in flight get a message that says how long
+   * they have waited.
+   */
   protected allAttempts(): readonly PastAttempt[] {
     const attempts = [...this.tried];
     if (this.phase === 'asking') {
@@ -264,7 +287,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     return attempts;
   }
 
-  /** Cancels the attempts that are still open, and enters `phase`. */
+  /** Cancels the attempts that are still in flight, and enters `phase`. */
   protected endAttempts(phase: 'answered' | 'ended'): void {
     const wasAsking = this.phase === 'asking';
     this.phase = phase;

@@ -1,39 +1,43 @@
+// Summarizes the attempts of a failed request for its KvError: the error code, the message, and the
+// *outcome*, which is `none` if the request certainly had no effect and `unknown` otherwise.
+
 import { ERROR_CODES, KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 
-/** An attempt that has failed, or that is still open while a later one is made. */
+/** An attempt that has failed, or that is still in flight while a later one is made. */
 export interface PastAttempt {
   readonly node: NodeState;
-  /** Identifies the attempt when a late answer comes. */
+  /** Identifies the attempt when a late response arrives. */
   readonly call: object;
   readonly sentAtMs: number;
-  /** Also `unknown` while there is no answer: the attempt may have taken effect, or still can. */
+  /**
+   * `unknown` until there is a response, because the attempt may have taken effect or still can.
+   */
   outcome: Outcome;
-  /** Undefined while there is no answer. */
+  /** The error code. Undefined while the attempt is in flight. */
   code: ErrorCode | undefined;
-  /** The message of the answer, or how long was waited for one. */
+  /** The response's error message, or a note of how long the attempt has waited. */
   message: string;
   receipt?: NodeAnswer['receipt'];
 }
 
-/** Whether the attempt may still be answered. */
 export function isOpen({ code }: PastAttempt): boolean {
   return code === undefined;
 }
 
-/** An error message lists at most this many different answers, and the number of the others. */
+/** An error message lists at most this many distinct responses, and only counts the rest. */
 const MAX_LISTED_ANSWERS = 6;
 
-/** Longer answers are cut to this length, except for the last of them. */
+/** Longer response messages are truncated to this length, except for the last long one. */
 const MAX_ANSWER_CHARACTERS = 100;
 
 /**
- * The outcome of an operation with all its attempts. It is `none` only if every attempt was
- * answered `none`. If the caller gave the version, an earlier call sent the same write, and that
- * one may have taken effect.
+ * Returns the outcome of a whole request, which is `none` only if that is the outcome of every
+ * attempt. `wasSentBefore` means that the caller supplied the version to resend an earlier write,
+ * which may have taken effect.
  */
 export function outcomeOf(attempts: readonly PastAttempt[], wasSentBefore: boolean): Outcome {
   if (wasSentBefore) return 'unknown';
@@ -42,9 +46,12 @@ export function outcomeOf(attempts: readonly PastAttempt[], wasSentBefore: boole
 }
 
 /**
- * The refusal that used up a request's time, if there is one: the last refusal, if attempts on both
- * sides of `halfTimeMs` got its code. Retries continue until the deadline, so the last one often has
- * too little time for an answer. Its timeout says nothing about the cause.
+ * For a request that timed out, finds the error that used up its time, if any. That is the last
+ * error other than a timeout, provided that it is retryable and occurred both before and after
+ * `halfTimeMs`, the midpoint of the request's time.
+ *
+ * Retries continue until the deadline, so the final attempt often times out simply because it had
+ * too little time. That timeout says nothing about the cause.
  */
 export function persistentRefusal(
   attempts: readonly PastAttempt[],
@@ -61,8 +68,8 @@ export function persistentRefusal(
 }
 
 /**
- * The error of a write that was not sent by this call. If its caller gave a `version`, an earlier
- * call sent it, so the outcome is unknown.
+ * Adjusts the error of a write that this call never sent. If the caller supplied a `version`, an
+ * earlier call did send the write, so the outcome is unknown.
  */
 export function notSent(error: KvError, version: Version | undefined): KvError {
   if (version === undefined) return error;
@@ -71,15 +78,14 @@ export function notSent(error: KvError, version: Version | undefined): KvError {
 }
 
 /**
- * Lists the answers and which nodes gave them, oldest first: `n1: no answer in 2500 ms; n2, n3:
- * NO_QUORUM, needs 2 of 3`. Lists only the nodes if all said `known`, which the caller's message
- * contains already.
+ * Lists the responses and their nodes, oldest first, as in `n2, n3: NO_QUORUM, needs 2 of 3`. If
+ * every message equals `knownMessage`, which the caller reports already, lists only the nodes.
  */
 export function describeAttempts(attempts: readonly PastAttempt[], known?: string): string {
   if (attempts.every(({ message }) => message === known)) {
     return [...new Set(attempts.map(({ node }) => node.name))].join(', ');
   }
-  // A long answer often ends with the remedy, so the error must contain the last one in full.
+  // A long message often ends with the remedy, so the last one is included in full.
   const lastLong = attempts.findLast(({ message }) => message.length > MAX_ANSWER_CHARACTERS);
   const saidBy = new Map<string, Set<string>>();
   for (const { node, code, message } of attempts) {
@@ -94,15 +100,15 @@ export function describeAttempts(attempts: readonly PastAttempt[], known?: strin
 }
 
 /**
- * Cuts a message at a word. A node's message contains the reasons of other nodes, and would fill
- * the error if it were repeated for each attempt.
+ * Truncates a message at a word boundary. A node's message includes the errors of other nodes, and
+ * would be too long to repeat for every attempt.
  */
 function shortened(message: string): string {
   if (message.length <= MAX_ANSWER_CHARACTERS) return message;
   return `${message.slice(0, message.lastIndexOf(' ', MAX_ANSWER_CHARACTERS))} ...`;
 }
 
-/** The message of an operation's error, from its last failure and all its attempts. */
+/** Builds the error message of a request from its last failure and all its attempts. */
 export function failureMessage(
   attempts: readonly PastAttempt[],
   lastCode: ErrorCode,
@@ -129,7 +135,10 @@ export function failureMessage(
     : `${lastMessage} (${count}: ${describeAttempts(attempts, lastMessage)})`;
 }
 
-/** The usual advice is a lower consistency, which a transaction or compare-and-set cannot have. */
+/**
+ * Overrides the default advice for NO_QUORUM, which is to lower the consistency level. That is not
+ * possible for a LINEARIZABLE request such as a transaction or a compare-and-set.
+ */
 export function adviceOn(code: ErrorCode, level: Consistency): { readonly advice?: string } {
   if (code !== 'NO_QUORUM' || level !== 'LINEARIZABLE') return {};
   return {
@@ -137,12 +146,12 @@ export function adviceOn(code: ErrorCode, level: Consistency): { readonly advice
   };
 }
 
-/** For messages: `1 attempt`, `3 attempts`. */
+/** Formats the number of attempts, as in `1 attempt` or `3 attempts`. */
 export function countAttempts(attempts: readonly PastAttempt[]): string {
   return attempts.length === 1 ? '1 attempt' : `${attempts.length} attempts`;
 }
 
-/** Failures of the node, not of the request: another node may succeed. */
+/** Errors that are caused by the node rather than the request, so another node may succeed. */
 export const FAILURES_OF_THE_NODE: ReadonlySet<ErrorCode> = new Set([
   'UNAVAILABLE',
   'TIMED_OUT',
@@ -152,7 +161,7 @@ export const FAILURES_OF_THE_NODE: ReadonlySet<ErrorCode> = new Set([
   'QUARANTINED',
 ]);
 
-/** Stands for an answer whose record is damaged. */
+/** The error response that replaces a response whose record fails its checksum. */
 export const CORRUPT: NodeAnswer = {
   ...SUCCEEDED,
   code: 'RECORD_CORRUPT',

@@ -1,9 +1,11 @@
 import { KvError } from '../../core/errors.js';
 
 /**
- * An error that arises in a timer or socket has only frames of the SDK. In a promise's handler V8
- * adds the functions that await that promise. So use this as such a handler: it takes the stack
- * anew, which costs nothing until there is an error.
+ * A promise rejection handler that makes a KvError's stack trace show the application's code.
+ *
+ * An error created in a timer or socket callback has only SDK frames. Inside a promise handler, V8
+ * also includes the async functions that await the promise, so this captures the stack again there.
+ * It costs nothing unless there is an error.
  */
 export function rethrowWithCallerStack(error: unknown): never {
   if (error instanceof KvError) Error.captureStackTrace(error, rethrowWithCallerStack);

@@ -1,3 +1,6 @@
+// Converts between stored records and what the application sees. It builds the `Entry` objects that
+// reads return, and calls the application's codec, turning any failure into a KvError.
+
 import { hexOf } from '../../core/bytes.js';
 import { invalidArgument, KvError, messageOf } from '../../core/errors.js';
 import { changedOf, expiryOf, type RecordFields } from '../../core/records/record.js';
@@ -27,20 +30,24 @@ class StoredEntry<V> implements Entry<V> {
   }
 }
 
+/** The `keyText` property of an entry whose key is not valid UTF-8. Reading it throws. */
 const NO_TEXT: PropertyDescriptor = {
   get() {
     throw invalidArgument('key', 'is not UTF-8 text; read its bytes');
   },
 };
 
-/** Gives an entry `keyText` as a field, because a spread and JSON leave out the getters of a class. */
+/** Sets `keyText` as an own property, because spreading and JSON omit a class's getters. */
 export function setKeyText(entry: { readonly key: Uint8Array; keyText: string }): void {
   const text = textOfKey(entry.key);
   if (text === undefined) Object.defineProperty(entry, 'keyText', NO_TEXT);
   else entry.keyText = text;
 }
 
-/** Most keys are short and ASCII. Decoding those through a Buffer takes several times as long. */
+/**
+ * Decodes a key, or returns undefined if it is not UTF-8. Short ASCII keys, which are the most
+ * common, take a fast path that is several times quicker than a Buffer.
+ */
 function textOfKey(key: Uint8Array): string | undefined {
   let bits = 0;
   for (let i = 0; i < key.length; i++) bits |= key[i] as number;
@@ -49,8 +56,8 @@ function textOfKey(key: Uint8Array): string | undefined {
 }
 
 /**
- * The version at which the value last changed. The record's own version can be higher, if a later
- * round accepted the same value again. Users see only changes.
+ * Returns the version at which the value last changed, which is the one that applications see. The
+ * record's own version is higher if a later Paxos round accepted the same value again.
  */
 function changedAt(fields: RecordFields): Version {
   return fields.changed ?? fields.version;
@@ -80,7 +87,7 @@ export function setUndecodable<T extends { readonly value?: unknown }>(
   });
 }
 
-/** An entry of a scan with `keysOnly`, from the head of its record. */
+/** Builds an entry for a `keysOnly` scan from a record's header. */
 export function keyEntryOf(key: Uint8Array, head: Uint8Array): Entry<undefined> {
   return new StoredEntry(key, undefined, changedOf(head), expiryOf(head), undefined);
 }
@@ -92,7 +99,10 @@ export function checkCodec<V>(codec: Codec<V>): Codec<V> {
   throw invalidArgument('codec', 'must have encode and decode');
 }
 
-/** Whatever the codec throws becomes a KvError that names `key`, which includes its namespace. */
+/**
+ * Decodes a value. Whatever the codec throws becomes a KvError that names `key`, which includes the
+ * namespace prefix.
+ */
 export function decodeValue<V>(codec: Codec<V>, bytes: Uint8Array, key?: Uint8Array): V {
   try {
     return codec.decode(bytes);
@@ -108,12 +118,15 @@ export function decodeValue<V>(codec: Codec<V>, bytes: Uint8Array, key?: Uint8Ar
   }
 }
 
-/** A value as it is now, for a call that writes it later, when the caller may have changed it. */
+/**
+ * Deep-copies a value through JSON, for a call that writes it later, by which time the caller may
+ * have changed the original.
+ */
 export function copyOfJson<T>(value: T, strict: boolean): T {
   return jsonCodec.decode(encodeJson(value, strict)) as T;
 }
 
-/** Encodes a value of the user. `strict` refuses what JSON would lose. */
+/** Encodes an application value as JSON. With `strict`, throws if JSON would lose part of it. */
 export function encodeJson(value: unknown, strict: boolean): Uint8Array {
   return encodeValue(withLossCheck(jsonCodec, strict), value);
 }

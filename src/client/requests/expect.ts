@@ -1,22 +1,26 @@
+// Encodes the condition of a compare-and-set or a transaction check for the wire.
+
 import { invalidArgument } from '../../core/errors.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
 import type { Expect } from '../linearizable.js';
 import { checkVersion, isObject } from './request-options.js';
 import type { Version } from '../../core/records/version.js';
 
+/** The encoded condition that the key does not exist. */
 export const ABSENT = encodeExpectation({ kind: 'absent' });
 
-/** Expects that the key has this version, or without one, that it is absent. */
+/** Encodes the condition that the key has `version`, or is absent if `version` is undefined. */
 export function expectVersion(version: Version | undefined): Uint8Array {
   return version === undefined ? ABSENT : encodeExpectation({ kind: 'version', version });
 }
 
-/** A user's `expect` in its wire format. Throws INVALID_ARGUMENT if it is malformed. */
+/** Encodes the application's `expect` option. Throws INVALID_ARGUMENT if it is malformed. */
 export function expectationBytes<V>(
   expect: Expect<V>,
   encode: (value: V) => Uint8Array,
 ): Uint8Array {
   if (expect === 'absent') return ABSENT;
+  // Exactly one of `version` and `value` must be present.
   if (!isObject(expect) || 'version' in expect === 'value' in expect) {
     throw invalidArgument('expect', "must be { value }, { version } or 'absent'");
   }

@@ -14,19 +14,24 @@ import type { Reader } from './requests.js';
 import { isWriteLost, staleError } from './stale-reads.js';
 
 /**
- * Reads one key. The result is undefined if the key is absent, deleted or expired. The coordinator
- * decides by its own clock what has expired, and answers with a tombstone. The SDK must not decide
- * again, since its clock may differ.
+ * The request behind `kv.get`. The result is undefined if the key is absent, deleted or expired.
+ * The coordinator decides by its own clock what has expired, and responds with a tombstone. The SDK
+ * must not decide again, because its clock may differ.
  *
- * A get is sent at once, also while earlier writes of its key are open. Its answer is held until
- * those have ended, and is replaced if it is older than one of them.
+ * The base class handles retries. This class adds read-your-writes for the connection:
+ *
+ * 1. The get is sent immediately, even if earlier writes of its key are in flight.
+ * 2. Its response is held until those writes have ended.
+ * 3. If the response is older than the connection's latest write of the key, the get returns that
+ *    write's record instead, or reads again with `minVersion` if the record cannot be used.
  */
 export class Get<R> extends ClientOperation<R | undefined> implements Follower {
-  /** Set while earlier writes are open. */
+  /** This get's entry in its key's call order. Set only while it waits for earlier writes. */
   #place: Place | undefined = undefined;
+  /** A response that arrived before the earlier writes ended. */
   #held: { readonly answer: NodeAnswer; readonly fields: RecordFields | undefined } | undefined =
     undefined;
-  /** The newest of the writes that were open when the get began. */
+  /** The newest successful write among those that were unfinished when the get started. */
   #newest: Stored | undefined = undefined;
   /** The result must have this version or a higher one. */
   #least: Version | undefined = undefined;
@@ -42,7 +47,10 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
     super(connection, 'get', key, plan, outlet, index);
   }
 
-  /** ONE and the local levels are chosen to get an answer while other replicas cannot be reached. */
+  /**
+   * Whether the level is ONE or zone-local. Applications choose those to get a result while other
+   * replicas are unreachable, so such a get does not wait for writes that are stuck.
+   */
   get #prefersAnswer(): boolean {
     return this.plan.level === 'ONE' || isLocal(this.plan.level);
   }
@@ -72,6 +80,10 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
     else this.timeOutBehindWrite();
   }
 
+  /**
+   * STALE means that no responding replica has `minVersion`. It is retried unless that write is
+   * lost.
+   */
   protected override mayPass(code: ErrorCode): boolean {
     if (code !== 'STALE') return super.mayPass(code);
     return !isWriteLost(this.connection, this.plan, this.setback.receipt);
@@ -92,7 +104,10 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
     if (this.#prefersAnswer) this.#passStuckWrites(nowMs);
   }
 
-  /** Repeats with every sweep. In the last sweep before its deadline, the get passes all writes. */
+  /**
+   * Stops waiting for the earlier writes if they are all stuck, or if the deadline is less than one
+   * timer tick away. Otherwise checks again at the next tick.
+   */
   #passStuckWrites(nowMs: number): void {
     this.#place?.line.passStuckWrites(this.#place, nowMs + SWEEP_MS >= this.deadlineMs);
     if (!this.hasEnded) this.connection.window.wakeAt(this, nowMs + 1);
@@ -112,9 +127,10 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
   }
 
   /**
-   * Reads again with `minVersion`. The replicas that have that write may be out of reach, so this gets
-   * only a short time. After it, a level that prefers an answer returns the first one. Any other reads
-   * once more: its first answer may also have missed a write that a majority has.
+   * Reads again with `minVersion`, but with a short timeout, because the replicas that have that
+   * write may be unreachable. If this fails, a get that prefers availability returns its first
+   * response. Any other get reads once more without that requirement, because its first response
+   * may also have missed a write that a majority has.
    */
   #askAgain(least: Version, returnFirstAnswer: () => void): void {
     const { connection, plan } = this;
@@ -128,7 +144,7 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
     });
   }
 
-  /** Makes another request, whose result is that of this one. */
+  /** Starts another get, whose result becomes the result of this one. */
   #read(timeoutMs: number, minVersion: Uint8Array, onFailed: (error: KvError) => void): void {
     const { connection, key, plan, reader } = this;
     const again: Plan = {
@@ -145,6 +161,7 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
     connection.start(new Get(connection, key, again, reader, outlet, 0));
   }
 
+  /** Decodes the record and passes the result to the caller. */
   #return(answer: NodeAnswer, fields: RecordFields | undefined): void {
     let result: R | undefined;
     if (fields !== undefined) {

@@ -7,7 +7,7 @@ import type { NodeState } from '../routing/node-state.js';
 import type { RouteRequest } from '../routing/route-cost.js';
 import { REQUEST_HOLD_MS, SILENCE_MS, SWEEP_MS } from '../tuning.js';
 
-/** What hedging needs to know of a request. */
+/** The properties of a request that hedging depends on. */
 export interface HedgedRequest extends RouteRequest {
   readonly key: Uint8Array;
   readonly callClass: CallClass;
@@ -15,14 +15,17 @@ export interface HedgedRequest extends RouteRequest {
 }
 
 /**
- * Decides when a request is sent to a second node while the first may still answer (Dean and
- * Barroso, "The Tail at Scale", 2013).
+ * Decides when a request is also sent to a second node while the first may still respond (Dean and
+ * Barroso, "The Tail at Scale", 2013). Each request's attempt loop polls it while it waits.
  *
- * Silence may also mean a slow request or a slow cluster. A hedge would then only add load, and
- * could abort a commit. So a silent node is probed, and its calls are hedged if it lags.
+ * A missing response may just mean a slow request or a slow cluster, where a hedge would only add
+ * load and could abort a commit. So a silent node is first *probed*: test requests compare it with
+ * other nodes. Requests are hedged if the probe shows that the node is *lagging*, or if the request
+ * seems to have been lost. Response times are tracked separately for each `CallClass`, such as
+ * plain requests or commits.
  */
 export class Hedging {
-  /** How many attempts were sent while another one of their request was unanswered. */
+  /** The number of hedged attempts sent so far. */
   count = 0;
   #hedgedCommitAtMs = -Infinity;
 
@@ -32,15 +35,18 @@ export class Hedging {
     private readonly lagging: LaggingNodes,
   ) {}
 
-  /** When to call {@link second} for the attempt that was sent to `node` at `sentAtMs`. */
+  /**
+   * Returns when to call {@link chooseHedgeNode} next, for an attempt sent to `node` at `sentAtMs`.
+   */
   nextLookMs(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): number {
     const silentAtMs = heardAtMs(node, callClass, sentAtMs) + probeAfterMs(node, callClass);
     return Math.max(silentAtMs, nowMs + SWEEP_MS / 2);
   }
 
   /**
-   * Whether the attempt takes unusually long while its node answers other calls, so that it must be
-   * stuck on its replicas. If the whole window stands still, a ping has to show that.
+   * Whether the attempt is taking unusually long although its node is responsive, which means that
+   * it is stuck waiting for replicas. The node is responsive if it has recently responded to
+   * similar requests or, when no node has, if it responds to pings.
    */
   isOvertaken(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): boolean {
     if (nowMs - sentAtMs < node.times[callClass].silenceMs(REQUEST_HOLD_MS)) return false;
@@ -50,7 +56,7 @@ export class Hedging {
     );
   }
 
-  /** The node that the caller must ask as well; undefined if it should go on waiting. */
+  /** Returns the node to send a hedged attempt to, or undefined to keep waiting for `node`. */
   second(
     request: HedgedRequest,
     node: NodeState,
@@ -62,19 +68,22 @@ export class Hedging {
     const heardMs = heardAtMs(node, callClass, sentAtMs);
     const silentAtMs = heardMs + probeAfterMs(node, callClass);
     if (nowMs < silentAtMs) return undefined;
-    // A second coordinator preempts the rounds of the first, so a moment's delay is no reason for one.
+    // A second coordinator would preempt the first one's Paxos rounds, so for those requests a
+    // brief delay does not count as lagging.
     const leastMs = isRound(callClass) ? SILENCE_MS.linear : MIN_SILENCE_MS;
     this.lagging.suspect(node, request.key, leastMs, probeOptionsFor(request.options));
     const maxWaitMs = WAITING_SHARE * (request.deadlineMs - sentAtMs);
     if (callClass === 'commit' && isOnlyBusy(node, silentAtMs, maxWaitMs, nowMs)) return undefined;
+    // The node has responded to a probe that was sent after this attempt, but not to the attempt.
     const mayBeLost =
       nowMs - heardMs >= node.times[callClass].silenceMs(LONG_SILENCE_MS) &&
       node.answeredProbeAtMs > sentAtMs &&
       !isRound(callClass);
     const other = node.lagging || mayBeLost ? this.map.route(request, nowMs, node) : undefined;
     if (other === undefined) return undefined;
-    // Two coordinators of a commit slow each other down. If the first was only slow, a whole burst of
-    // hedges would let none end. So they go one by one, until the other node has ended a commit.
+    // Two coordinators of one commit slow each other down. If the first node was merely slow, a
+    // burst of hedges would keep any commit from finishing. So commits are hedged one at a time
+    // until the other node has responded to one.
     if (callClass === 'commit' && other.times.commit.answeredMs <= heardMs) {
       if (nowMs - this.#hedgedCommitAtMs < MIN_SILENCE_MS) return undefined;
       this.#hedgedCommitAtMs = nowMs;
@@ -85,14 +94,16 @@ export class Hedging {
   }
 }
 
+/** Whether requests of this class run Paxos rounds. */
 function isRound(callClass: CallClass): callClass is 'linear' | 'commit' {
   return callClass === 'linear' || callClass === 'commit';
 }
 
 /**
- * Whether the node serves probes in less time than a commit takes there: its usual time, or the time
- * that the node was silent and still served them. A busy node often lags by that little. Its commits
- * are then only queued, and a hedge could abort them.
+ * Whether the node is merely busy: its oldest unserved probe has waited less than a commit takes on
+ * that node. A commit is assumed to take its typical time, or as long as the node has kept serving
+ * probes since it went silent, if that is longer. A busy node often lags by this little. Its
+ * commits are then only queued, and a hedge could abort them.
  */
 function isOnlyBusy(node: NodeState, silentAtMs: number, maxMs: number, nowMs: number): boolean {
   const { unservedSinceMs, times } = node;
@@ -100,11 +111,17 @@ function isOnlyBusy(node: NodeState, silentAtMs: number, maxMs: number, nowMs: n
   return nowMs - unservedSinceMs < Math.min(commitMs, maxMs);
 }
 
+/**
+ * Returns when the node last showed progress on this class of requests, but at least `sentAtMs`.
+ */
 function heardAtMs(node: NodeState, callClass: CallClass, sentAtMs: number): number {
   return Math.max(sentAtMs, node.times[callClass].answeredMs, node.transferredAtMs);
 }
 
-/** Bounded, because four times the usual time of a node that has been slow may exceed a timeout. */
+/**
+ * Returns how long a node may be silent before it is probed. The adaptive part, four times the
+ * typical response time, is capped because it could exceed the timeout after a slow period.
+ */
 function probeAfterMs(node: NodeState, callClass: CallClass): number {
   const leastMs = SILENCE_MS[isRound(callClass) ? callClass : 'plain'];
   const usualMs = Math.min(node.times[callClass].silenceMs(), LONG_SILENCE_MS);

@@ -1,3 +1,6 @@
+// Error helpers for calls that take a list of items, such as `getMany` and `putMany`. They make an
+// error say which item caused it.
+
 import { invalidArgument, KvError } from '../../core/errors.js';
 import type { BatchOutcome } from '../bulk/batch.js';
 import { typeOf } from '../codec.js';
@@ -10,7 +13,10 @@ export function iterable<T>(field: string, items: Iterable<T>): Iterable<T> {
   throw invalidArgument(field, `must be iterable, got ${typeOf(items)}`);
 }
 
-/** Adds the place of an item to errors: `entries[17].key: must not be empty`. */
+/**
+ * Runs `prepare`, and prefixes the message of any KvError that it throws with `path`, as in
+ * `entries[17].key: must not be empty`.
+ */
 export function named<T>(place: string, prepare: () => T): T {
   try {
     return prepare();
@@ -21,8 +27,9 @@ export function named<T>(place: string, prepare: () => T): T {
 }
 
 /**
- * Throws the first failure as the error of the whole call. Other writes of the call may have taken
- * effect, so the outcome is unknown if several were started.
+ * Throws the first failed item's error, if any, as the error of the whole call. If the call
+ * `writes` and started several items, the outcome is unknown, because the others may have taken
+ * effect.
  */
 export function throwFirst(outcome: BatchOutcome<unknown>, field: string, writes: boolean): void {
   if (outcome.firstFailure === undefined) return;

@@ -1,3 +1,7 @@
+// Detects unknown option names. Plain JavaScript accepts `put(key, value, { ttl })`, and the value
+// would silently never expire. So every public method checks its options against the lists here. An
+// unknown name causes a warning with a suggestion, or an error on a `strict` connection.
+
 import { invalidArgument } from '../../core/errors.js';
 import { sharedByAllCopies, tagOf } from '../../core/realms.js';
 import { typeOf } from '../codec.js';
@@ -33,22 +37,22 @@ import type {
 } from '../transactions/transaction-types.js';
 import type { CachedOptions, ExpiryWatchOptions } from '../watch/change.js';
 
-/**
- * Plain JavaScript accepts `put(key, value, { ttl })`, and the value never expires. So every public
- * method compares the names that it was given with those that it knows.
- */
 type OptionNames = ReadonlySet<string>;
 
-/** A Connection or a Kv, or the options that make one. With `strict`, a warning becomes an error. */
+/**
+ * A Connection, a Kv or connect options. If its `strict` property is true, warnings become errors.
+ */
 type Owner = object | undefined;
 
+/** A type-level check that fails, naming what is `missing`, unless `Listed` covers all of `All`. */
 type Complete<All, Listed> = [Exclude<All, Listed>] extends [never]
   ? unknown
   : { readonly missing: Exclude<All, Listed> };
 
 /**
- * `namesOf<Options>()([...])` compiles only if it lists exactly the fields of the type. `untyped`
- * are names that the method reads, or refuses by itself, although the type lacks them.
+ * Builds a set of option names. `listOptions<Options>()([...])` compiles only if the array lists
+ * exactly the fields of `Options`. `untyped` adds names that are not in the type, but that the
+ * method reads or rejects itself.
  */
 export function namesOf<Options>() {
   type All = keyof NonNullable<Options> & string;
@@ -69,7 +73,7 @@ const WATCH = [...RANGE, 'key', 'consistency', 'signal'] as const;
 export const DEFAULTS = ['consistency', 'profile', 'zone', 'timeoutMs'] as const;
 const CLIENT = [...DEFAULTS, 'endpoints', 'identity', 'codec', 'trace', 'strict'] as const;
 
-/** The names in each options object. A new option does not compile until it is listed here. */
+/** The option names of each method. A new option does not compile until it is listed here. */
 export const KNOWN = {
   connect: namesOf<ConnectOptions>()([...CLIENT, 'connectTimeoutMs', 'signal']),
   createClient: namesOf<ClientOptions>()(CLIENT),
@@ -150,8 +154,9 @@ export const KNOWN = {
 };
 
 /**
- * Names from Redis, ioredis, Deno KV, etcd3, Level, BullMQ, EventStore and others, by the options
- * that they may stand for. The first of those that the method knows is suggested.
+ * Maps option names from other libraries (Redis, ioredis, Deno KV, etcd3, Level, BullMQ, EventStore
+ * and others) to the Quorate options that may be meant. Both sides are space-separated lists. The
+ * first of our names that the method supports is suggested.
  */
 const HABITS: readonly (readonly [ours: string, theirs: string])[] = [
   ['ttlMs leaseMs keepMs', 'ttl ex px expire expires expiry expiration expirein expiresin maxage'],
@@ -182,7 +187,7 @@ const HABITS: readonly (readonly [ours: string, theirs: string])[] = [
   ['nodes', 'replicas size'],
 ];
 
-/** For habits that no option of the method stands for. */
+/** Advice for names from other libraries that have no equivalent among the method's options. */
 const OTHER_WAYS: readonly (readonly [advice: string, theirs: string])[] = [
   ['For a conditional write use cas.', 'nx xx expect expected expectedversion versionstamp if'],
   [
@@ -195,11 +200,14 @@ const OTHER_WAYS: readonly (readonly [advice: string, theirs: string])[] = [
 ];
 
 const NO_NAMES: OptionNames = new Set();
-/** Data that is passed as options may have ever new names. */
+/**
+ * Bounds the set of emitted warnings. Data passed as options by mistake can have any number of
+ * names.
+ */
 const MOST_WARNINGS = 1_000;
 const warned = sharedByAllCopies('optionWarnings', new Set<string>());
 
-/** Throws if `options` is there and is no object. Otherwise as {@link reportUnknown}. */
+/** Throws if `options` is neither undefined nor an object. Then calls {@link reportUnknown}. */
 export function checkOptions(
   owner: Owner,
   method: string,
@@ -215,8 +223,8 @@ export function checkOptions(
 }
 
 /**
- * Warns of what `method` would ignore, once in a process for each name. A strict owner gets
- * INVALID_ARGUMENT instead.
+ * Warns about anything in `value` that `method` would ignore, once per process for each method and
+ * name. If the owner is strict, throws INVALID_ARGUMENT instead.
  */
 export function reportUnknown(
   owner: Owner,
@@ -226,7 +234,7 @@ export function reportUnknown(
 ): void {
   if (!isRecord(given)) {
     if (given === undefined || given === null) return;
-    // An AbortController or a Request is as good as `{ signal }`.
+    // An object with a `signal`, such as an AbortController or a Request, works like `{ signal }`.
     if (known.has('signal') && 'signal' in Object(given)) return;
     report(owner, method, `unexpected argument (${typeOf(given)})`, usageOf(method, known));
     return;
@@ -250,12 +258,14 @@ export function checkDefaults(
   if (isObject(profile)) reportUnknown(owner, `the profile of ${method}`, KNOWN.profile, profile);
 }
 
-/** As {@link reportUnknown}, for an argument after the last one that the method takes. */
+/** Like {@link reportUnknown}, for a surplus argument after the last one that the method takes. */
 export function reportExtra(owner: Owner, method: string, extra: unknown): void {
   reportUnknown(owner, method, NO_NAMES, extra);
 }
 
-/** False for an array, a Date, an AbortSignal, a promise and the like. */
+/**
+ * Whether `value` is an ordinary object, as opposed to an array, Date, AbortSignal, promise, etc.
+ */
 function isRecord(value: unknown): value is Record<string, unknown> {
   if (!isObject(value)) return false;
   return value.constructor === Object || tagOf(value) === 'Object';
@@ -278,10 +288,14 @@ function report(owner: Owner, method: string, problem: string, advice: string): 
 function usageOf(method: string, known: OptionNames): string {
   if (method === 'queue.add') return 'Call add(data, { delayMs, id }): a job has no name.';
   if (known.size === 0) return `${method} takes no options.`;
-  // The SDK passes `lockAge` to itself.
+  // `lockAge` is an internal option, so it is not advertised.
   return `${method} takes { ${[...known].filter((name) => name !== 'lockAge').join(', ')} }.`;
 }
 
+/**
+ * Returns advice for an unknown name. It tries our names in another case or without `Ms`, then
+ * names from other libraries, and then typos.
+ */
 function suggestion(name: string, known: OptionNames): string | undefined {
   const given = name.toLowerCase().replaceAll(/[-_]/g, '');
   const isHabit = ([, theirs]: readonly [string, string]) => theirs.split(' ').includes(given);
@@ -294,7 +308,7 @@ function suggestion(name: string, known: OptionNames): string | undefined {
   return `Did you mean ${meant}${meant.endsWith('Ms') ? ' (in milliseconds)' : ''}?`;
 }
 
-/** Whether a letter is missing, added, wrong or swapped, or the unit differs. */
+/** Whether `input` is `ours` with one letter missing, added, wrong or swapped, or another unit. */
 function isTypoOf(ours: string, given: string): boolean {
   if (ours.endsWith('ms') && given.startsWith(ours.slice(0, -2))) return true;
   if (ours.length < 4 || given.length > ours.length + 1) return false;
@@ -302,6 +316,7 @@ function isTypoOf(ours: string, given: string): boolean {
   return withoutOneLetter(given).some((shorter) => near.includes(shorter));
 }
 
+/** Returns `word` itself and every variant of it with one letter removed. */
 function withoutOneLetter(word: string): string[] {
   return [word, ...Array.from(word, (_, at) => word.slice(0, at) + word.slice(at + 1))];
 }

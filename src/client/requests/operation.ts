@@ -47,24 +47,37 @@ const OWN_DELAY_ADVICE =
 const BEHIND_WRITE_ADVICE =
   'Calls of one key keep their order. See why that write is slow or fails, or raise timeoutMs.';
 
-/** Receives the result of an operation. `index` is its place in a batch, and 0 for a single request. */
+/**
+ * Receives the result of an operation. `index` is its position in a batch, or 0 for a single
+ * request.
+ */
 export interface Outlet<R> {
   done(index: number, result: R): void;
-  /** `isLate`: the call that began the operation has returned, so the error's stack lacks it. */
+  /**
+   * `isAsync` means that the method that started the operation has already returned, so the error's
+   * stack trace does not show the caller.
+   */
   failed(index: number, error: KvError, isLate?: boolean): void;
 }
 
 /**
- * One get, put, commit or outcome request. Its phases and their transitions are in `attempt-loop.ts`.
- * This class adds a place in the window, the version of a write, and the outcome of a failure. It is
- * also the call of its first attempt, so a request that succeeds at once costs one object.
+ * The base class of the SDK's gets, puts, commits and outcome queries. {@link AttemptLoop} handles
+ * retries and hedging. This class adds:
  *
- * A request can also end in ways that a page cannot. Open attempts then count as `unknown`.
+ * - A slot in the connection's request window, which limits the requests in flight.
+ * - The version ("stamp") of a write. All attempts send the same one, which makes retries
+ *   idempotent. A rejected version is replaced only if no attempt can have taken effect.
+ * - The final error, whose outcome is `unknown` if any attempt may have taken effect.
  *
- *   phase   event                                             error
- *   queued  the window, or the line of its key, refuses it    OVERLOADED
- *   any     its deadline passes                               TIMED_OUT, or the last refusal
- *   any     the cluster is replaced, and it may have applied  WRONG_CLUSTER
+ * Apart from an error response or cancellation, an operation fails in these cases:
+ *
+ *   phase   event                                                    error
+ *   queued  the window or the key's queue sheds it                   OVERLOADED
+ *   any     its deadline passes                                      TIMED_OUT, or the last error
+ *   any     the cluster is replaced, and a write may have applied    WRONG_CLUSTER
+ *
+ * The operation doubles as the `NodeCall` of its first attempt, so a request that succeeds on the
+ * first try allocates only one object.
  */
 export abstract class ClientOperation<R = unknown>
   extends AttemptLoop<NodeCall>
@@ -72,19 +85,20 @@ export abstract class ClientOperation<R = unknown>
 {
   readonly keyHash: number;
   readonly callClass: CallClass;
+  /** Whether the request goes to the preferred coordinator of its key's replicas. */
   readonly sharesCoordinator: boolean;
   options: CallOptions;
-  /** The record of a put. It may be replaced only if every attempt so far was answered `none`. */
+  /** The encoded record of a write. It may be replaced only while {@link fresh} is true. */
   record: Uint8Array = NO_BYTES;
-  /** The version of a put. For an outcome request, the version of the put that it asks about. */
+  /** The version of a write. For an outcome query, the version of the write in question. */
   version: Version;
   timeoutMs: number;
-  /** An error has shown this version to a caller, so the write must never get a new stamp. */
+  /** An error has revealed this version to a caller, so the write must never get a new one. */
   isPinned = false;
-  /** The request lacks its replicas, and has given up its place in the window. */
+  /** The request seems unable to reach enough replicas, and has released its window slot. */
   isStuck = false;
 
-  // Kept for the window (`request-window.ts`).
+  // These fields belong to the request window (`request-window.ts`).
   readonly arrivedMs: number;
   wakeAtMs: number;
   previous: Queued | undefined = undefined;
@@ -93,7 +107,7 @@ export abstract class ClientOperation<R = unknown>
   keyPermit: Permit | undefined = undefined;
   hasWaited = false;
 
-  /** How long the request waited for its place in the window. */
+  /** How long the request waited for a slot in the window. */
   #queuedMs = 0;
   readonly #trace: OperationTrace | undefined;
 
@@ -111,8 +125,9 @@ export abstract class ClientOperation<R = unknown>
     this.callClass = classOf(kind, plan.level);
     this.sharesCoordinator = plan.level === 'LINEARIZABLE' && !plan.isOfLock;
     this.options = plan;
-    // An initializer would make V8 tie the field to the layout of versions, which the first stamp
-    // changes. If a program then only writes, V8 fails again and again to compile this constructor.
+    // This is not a field initializer, because V8 would then tie the field to the object layout of
+    // versions, which changes with the first stamp. In a program that only writes, V8 would then
+    // repeatedly fail to optimize this constructor.
     this.version = ZERO_VERSION;
     this.timeoutMs = plan.timeoutMs;
     this.arrivedMs = nowMs;
@@ -121,7 +136,7 @@ export abstract class ClientOperation<R = unknown>
     if (plan.signal !== undefined) abortWith(plan.signal, this);
   }
 
-  /** Does not change when a request gets a new version. */
+  /** The size that counts against the window. It does not change with a new version. */
   get bytes(): number {
     return this.key.length + this.record.length;
   }
@@ -130,16 +145,16 @@ export abstract class ClientOperation<R = unknown>
     return this.kind === 'put' && this.options.level === 'LINEARIZABLE';
   }
 
-  /** Identifies a LINEARIZABLE write for `outcome`. */
+  /** Identifies a LINEARIZABLE write for `kv.outcome`. */
   get requestId(): string {
     const { key, version, kind } = this;
     return formatRequestId({ key, version, isCommit: operationName(kind) === 'commit' });
   }
 
   /**
-   * Size of a write that may be batched with others, in bytes; else 0. A LINEARIZABLE write
-   * stays with the node that led its key's last round, which leads the next one fastest. A write at
-   * ONE stays with the first replica of its key, where reads at ONE look for it.
+   * The size of this write if routing may batch it with others on any node, and otherwise 0. A
+   * LINEARIZABLE write must go to the node that led its key's last Paxos round, which can lead the
+   * next one fastest. A write at ONE must go to its key's first replica, where reads at ONE look.
    */
   get batchedBytes(): number {
     const { kind } = this;
@@ -149,14 +164,14 @@ export abstract class ClientOperation<R = unknown>
     return isBatched ? this.key.length + this.record.length : 0;
   }
 
-  /** The timeout that the caller knows. */
+  /** The timeout of the application's whole call, which may consist of several requests. */
   get #limitMs(): number {
     return this.plan.wholeTimeoutMs ?? this.plan.timeoutMs;
   }
 
   /**
-   * Called on success. `fields` is the record that a get found, undefined if the key is absent.
-   * Must not throw.
+   * Delivers the result after a successful response. `fields` is the record that a get found, or
+   * undefined if the key is absent. Must not throw.
    */
   protected abstract succeed(answer: NodeAnswer, fields: RecordFields | undefined): void;
 
@@ -164,13 +179,13 @@ export abstract class ClientOperation<R = unknown>
     return true;
   }
 
-  /** Ends the operation with a successful answer. */
+  /** Ends the operation with a successful response. */
   protected finish(answer: NodeAnswer, fields: RecordFields | undefined): void {
     this.conclude();
     this.succeed(answer, fields);
   }
 
-  /** Ends an operation whose time has passed behind an earlier write of its key. */
+  /** Fails an operation that timed out while waiting for an earlier write of its key. */
   protected timeOutBehindWrite(): void {
     const message = `an earlier write of the key by this connection had not ended within ${Math.ceil(this.#limitMs)} ms`;
     this.#interrupt('TIMED_OUT', message, { advice: BEHIND_WRITE_ADVICE });
@@ -184,14 +199,16 @@ export abstract class ClientOperation<R = unknown>
     this.outlet.failed(this.index, error, true);
   }
 
-  /** Cancels the operation: its signal has fired, or the connection is being closed. */
+  /** Cancels the operation, because its signal was aborted or the connection is closing. */
   abort(cause: unknown, message = 'The caller cancelled the operation.'): void {
     this.#interrupt('CANCELLED', message, { cause });
   }
 
+  /** Called by the window when the request gets a slot. */
   start(nowMs: number): void {
     this.connection.window.started(this);
-    // A plain write, or a node of an earlier release, may have raised the floor of the key meanwhile.
+    // While this write waited, a plain write or a node with an older release may have raised the
+    // lowest request id that the key still accepts. A new version avoids being rejected for that.
     if (this.hasWaited && this.isLinearWrite && !this.keepsStamp) this.restamp();
     const remainingMs = this.deadlineMs - nowMs;
     this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
@@ -199,6 +216,7 @@ export abstract class ClientOperation<R = unknown>
     else this.timeOut();
   }
 
+  /** Fails a request that was still queued with OVERLOADED. Called when a queue sheds load. */
   refuse(): void {
     const waitedMs = Math.round(this.connection.nowMs() - this.arrivedMs);
     const message = `not sent after a wait of ${waitedMs} ms: this connection is given more than the cluster or one key can take`;
@@ -207,13 +225,19 @@ export abstract class ClientOperation<R = unknown>
     this.fail(notSent(error, this.#ownStamp && this.kind !== 'get' ? this.version : undefined));
   }
 
-  /** The first node has greeted. Nothing was sent so far, and stamps came from an unchecked clock. */
+  /**
+   * Called at the connection's first handshake. Nothing has been sent yet, and the version came
+   * from the unverified local clock, so it is replaced.
+   */
   greeted(nowMs: number): void {
     if (this.#mayRestamp) this.#stampWith(this.connection.stamp());
     if (this.state === 'running') this.connection.window.wakeAt(this, nowMs);
   }
 
-  /** What may have taken effect in the old cluster must not be repeated in the new one. */
+  /**
+   * Fails a write that may have taken effect in the old cluster, so that the new one does not
+   * repeat it.
+   */
   clusterReplaced(): void {
     if (this.kind === 'get' || outcomeOf(this.allAttempts(), false) === 'none') return;
     this.#interrupt('WRONG_CLUSTER', 'The cluster was replaced while the request was in flight.', {
@@ -257,7 +281,7 @@ export abstract class ClientOperation<R = unknown>
     else super.wake(nowMs);
   }
 
-  /** Takes the answer to the attempt `call`. */
+  /** Handles a node's response to the attempt `call`. */
   onAnswer(answer: NodeAnswer, call: NodeCall = this): void {
     if (!this.awaitsAnswer) return;
     const { code, record, version } = answer;
@@ -291,7 +315,10 @@ export abstract class ClientOperation<R = unknown>
     super.lacksQuorum(node, nowMs);
   }
 
-  /** A stuck request may wait until its deadline, and must not hold up those whose keys have a majority. */
+  /**
+   * Releases the window slot of a request that cannot reach its replicas. It may wait until its
+   * deadline, and must not delay requests whose keys do have a quorum.
+   */
   #release(nowMs: number, hasNoQuorum: boolean): void {
     this.isStuck = true;
     this.connection.window.release(this, nowMs);
@@ -302,12 +329,12 @@ export abstract class ClientOperation<R = unknown>
     return (super.mayPass(code) || this.#isStampTooLow(code)) && !this.#isStampRefusedAgain(code);
   }
 
-  /** The caller gave the version. So the write was sent before, and may have taken effect. */
+  /** Whether the caller supplied the version, to resend a write that may have taken effect. */
   get #ownStamp(): boolean {
     return this.plan.version !== undefined;
   }
 
-  /** Whether a refused version ends the operation instead of being replaced. */
+  /** Whether the version must not be replaced, even if the cluster rejects it. */
   protected get keepsStamp(): boolean {
     return this.#ownStamp || this.isPinned;
   }
@@ -317,23 +344,27 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /**
-   * Whether the key refused a LINEARIZABLE write because its version is too low: the key has
-   * forgotten the requests of that time, or holds a plain write by a clock ahead of ours.
+   * Whether a LINEARIZABLE write was rejected because its version is too low, and may get a new
+   * one. Either the key has forgotten the requests of that time, or it holds a plain write from a
+   * clock that is ahead of ours.
    */
   #isStampTooLow(code: ErrorCode): boolean {
     return code === 'REFUSED' && this.options.level === 'LINEARIZABLE' && this.#mayRestamp;
   }
 
   /**
-   * Whether a second node refuses a version that cannot be replaced. One refusal may be due to that
-   * node's own clock. After two, further attempts are useless.
+   * Whether a version that cannot be replaced has been rejected twice for clock drift. One
+   * rejection may be due to that node's own clock, but after two, further attempts are useless.
    */
   #isStampRefusedAgain(code: ErrorCode): boolean {
     if (code !== 'CLOCK_DRIFT' || !this.keepsStamp) return false;
     return this.tried.filter((attempt) => attempt.code === code).length > 1;
   }
 
-  /** Before another attempt: deals with a stamp that was refused, or has aged under overload. */
+  /**
+   * Before a retry, replaces a version that was rejected or that has grown old during an overload.
+   * If the write was merely delayed, it keeps its version and drops the age limit instead.
+   */
   #renewStamp(nowMs: number): void {
     const { code } = this.setback;
     const isRefused = code === 'CLOCK_DRIFT' || this.#isStampTooLow(code);
@@ -343,8 +374,9 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /**
-   * Whether the stamp is older than `maxLagMs` although the clock was right. It must stay then: with
-   * a new one, this write would replace later writes of the same caller.
+   * Whether the version exceeded its age limit, `maxLagMs`, only because the request was delayed,
+   * and not because our clock was wrong. It must then be kept: with a new version, this write would
+   * overwrite later writes from the same caller.
    */
   #wasOnlySlow(nowMs: number): boolean {
     const { maxLagMs } = this.options;
@@ -356,14 +388,14 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /**
-   * Whether the write has not taken effect and cannot any more. Only then may it get another
-   * version: with two versions it could apply twice.
+   * Whether this is a write that has not taken effect, and none of whose earlier attempts still
+   * can. Only then may it get another version, because with two versions it could be applied twice.
    */
   get fresh(): boolean {
     return this.record.length > 0 && outcomeOf(this.tried, this.#ownStamp) === 'none';
   }
 
-  /** Whether the last attempt was refused for its stamp, and the next one has not been made. */
+  /** Whether the last attempt's version was rejected, and the retry has not been sent yet. */
   protected get awaitsNewStamp(): boolean {
     return this.phase === 'pausing' && this.setback.code === 'CLOCK_DRIFT' && this.fresh;
   }
@@ -384,7 +416,8 @@ export abstract class ClientOperation<R = unknown>
 
   protected override timeOut(): void {
     const { code } = this.setback;
-    // A refusal that concerns the whole cluster says more than the silence of some node.
+    // A cluster-wide error is more informative than a timeout, so it is kept. One node's failure is
+    // not, if another attempt is still waiting for a response.
     const isUnexplained = FAILURES_OF_THE_NODE.has(code) && this.tried.some(isOpen);
     if (this.phase === 'asking' || isUnexplained || this.#isStampTooLow(code))
       this.setback = { ...this.setback, code: 'TIMED_OUT' };
@@ -415,14 +448,14 @@ export abstract class ClientOperation<R = unknown>
     );
   }
 
-  /** The error with which the request gives up. */
+  /** Creates the error with which the request gives up. Subclasses can add advice. */
   protected errorOf(code: ErrorCode, message: string, details: KvErrorDetails): KvError {
     return new KvError(code, message, details);
   }
 
   /**
-   * The outcome for the error. If the write may have taken effect, also the version with which it
-   * can be sent again.
+   * Returns the outcome for an error. If the write may have taken effect, also returns the version
+   * with which the caller can resend it.
    */
   #outcomeDetails(
     attempts: readonly PastAttempt[],
@@ -435,7 +468,7 @@ export abstract class ClientOperation<R = unknown>
       : { outcome, version };
   }
 
-  /** Lets go of all that the operation holds. The caller is told after this. */
+  /** Releases everything that the operation holds. Call this before notifying the caller. */
   protected conclude(error?: ErrorCode): void {
     this.#trace?.end(error);
     this.endAttempts('ended');
@@ -445,8 +478,8 @@ export abstract class ClientOperation<R = unknown>
 }
 
 /**
- * An attempt after the first one. Each attempt is an object of its own, so that a late answer is
- * not taken for the answer to another attempt.
+ * An attempt after the first one. Each attempt is a separate object, so that a late response is not
+ * mistaken for the response to another attempt.
  */
 class Retry implements NodeCall {
   constructor(

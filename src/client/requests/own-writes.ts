@@ -1,3 +1,7 @@
+// Helps a get to see the earlier writes of its own connection (read-your-writes). `RecentWrites`
+// covers writes that have been acknowledged, and `recordFromOwnWrite` those that were still in
+// flight when the get started.
+
 import { DEFAULT_MAX_DRIFT_MS, MAX_RETRY_AGE_MS } from '../../core/limits.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 import { decodeRecord, type RecordFields } from '../../core/records/record.js';
@@ -6,18 +10,21 @@ import type { CallOptions } from '../../io/messages/link.js';
 import { RECENT_WRITES } from '../tuning.js';
 import type { Stored } from '../ordering/key-order.js';
 
-/** A slot has the key's hash, whether a majority has the write, and four numbers of its version. */
+/**
+ * The numbers in one slot: the key hash, 1 if a majority has the write, and the four fields of its
+ * version.
+ */
 const FIELDS = 6;
 
 /**
- * The versions that a connection has written last. A write is acknowledged before all replicas have
- * it, so a read could miss it unless both count a majority.
+ * A direct-mapped cache of the versions that a connection wrote last. A write is acknowledged
+ * before all replicas have it, so a read could miss it unless both use a majority.
  *
- * A key has one slot, by its hash, and loses it to a later write of another key. If two keys have
- * the same hash, a read may ask a second time in vain. No result is wrong for that.
+ * A key's hash determines its slot, and a later write of another key can evict it. If two keys have
+ * the same hash, a read may be repeated needlessly, but its result is still correct.
  */
 export class RecentWrites {
-  /** Numbers only, so that nothing of a write outlives it. A slot without a write has the time 0. */
+  /** Holds only numbers, so that it keeps no objects alive. An empty slot has the wall time 0. */
   readonly #slots = new Float64Array(RECENT_WRITES * FIELDS);
 
   add(keyHash: number, version: Version, level: Consistency): void {
@@ -33,7 +40,7 @@ export class RecentWrites {
     slots[at + 5] = version.writerLo;
   }
 
-  /** The version of a write of the key that a read at `level` could miss. */
+  /** Returns the version of the key's last write if a read at `level` could miss it. */
   missableAt(
     keyHash: number,
     level: Consistency,
@@ -43,7 +50,8 @@ export class RecentWrites {
     if (this.#slots[at] !== keyHash) return undefined;
     if (this.#slots[at + 1] === 1 && countsMajority(level)) return undefined;
     const version = this.#versionAt(at);
-    // The tombstone of an older delete may be gone, and then every answer would seem to miss it.
+    // An older write may be a delete whose tombstone has been collected. Every response would then
+    // seem to miss it.
     return clock.wallMs() - version.wallMs < MAX_RETRY_AGE_MS ? version : undefined;
   }
 
@@ -72,11 +80,12 @@ function slotOf(keyHash: number): number {
 }
 
 /**
- * What a read may return in place of an older answer, without asking again. The write took effect
- * while the read was in flight, so the read could have found it.
+ * Returns the record of the connection's own write, for a read to return instead of an older
+ * response. This is valid because the write took effect while the read was in flight, so the read
+ * could have found it.
  *
- * Undefined if only a node can tell: the write is on fewer replicas than the read promises, a newer
- * one hides it, or it is about to expire.
+ * Returns undefined if the read must be repeated instead: it needs a receipt, the write is on fewer
+ * replicas than the read's level promises, a newer write hides it, or it is about to expire.
  */
 export function recordInPlaceOfAnswer(
   { write, written }: Stored,
@@ -86,7 +95,7 @@ export function recordInPlaceOfAnswer(
   const { version, shadowedBy, expiresAtMs = Infinity } = written;
   if (read.receipt || shadowedBy !== undefined || !covers(write.options, read)) return undefined;
   if (expiresAtMs <= wallMs + DEFAULT_MAX_DRIFT_MS) return undefined;
-  // Decodes a copy: a codec may hand out the bytes themselves, and several reads may return them.
+  // Decode a copy, because a codec may expose the bytes and several reads may return them.
   return { ...(decodeRecord(Buffer.from(write.record)) as RecordFields), version };
 }
 

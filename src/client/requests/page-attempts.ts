@@ -1,3 +1,7 @@
+// Retries and hedging for the request that fetches one page of a scan, snapshot or watch.
+// `PageAttempts` adapts the SDK's retry state machine, `AttemptLoop`, to pages. Scans and snapshots
+// call `retryPage`, and watches have their own subclass.
+
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
 import type { NodeFailure } from '../../io/messages/link.js';
@@ -11,7 +15,7 @@ import { abortWith, releaseFrom } from './signals.js';
 
 export type PageFailure = Pick<NodeFailure, 'code' | 'message'>;
 
-/** One call to one node. `unwanted` fires when nobody waits for its answer any more. */
+/** Requests the page from one node. `signal` is aborted when the response is no longer needed. */
 type Ask<T> = (
   node: NodeState,
   timeoutMs: number,
@@ -19,13 +23,18 @@ type Ask<T> = (
 ) => Promise<T | PageFailure>;
 
 interface PageOptions {
-  /** No retry begins after `timeoutMs`. The first attempt is made in any case, and none is cut off. */
+  /**
+   * No retry starts after `timeoutMs`. The first attempt is always made, and none is interrupted.
+   */
   readonly plan: Pick<Plan, 'zone' | 'timeoutMs'> & Partial<Pick<Plan, 'isStep'>>;
-  /** The node holds the call open on purpose. So it is not hedged, but left if the node lags. */
+  /**
+   * Whether the node deliberately holds the request open, as in a long poll. Such a request is not
+   * hedged, but it is abandoned if the node starts to lag.
+   */
   readonly isHeld?: boolean;
-  /** Where the range begins. */
+  /** The first key of the range. */
   readonly key: Uint8Array;
-  /** Chooses among equally good nodes. */
+  /** Routing uses this to choose among equally good nodes. */
   readonly keyHash: number;
 }
 
@@ -37,8 +46,8 @@ export interface PageRetries extends PageOptions {
 }
 
 /**
- * The attempts at one page of a scan, snapshot or watch. A page takes no place in the window, so it
- * has a timer of its own. Whatever a subclass throws ends the request.
+ * The attempts to fetch one page. Pages bypass the connection's request window and its shared
+ * timer, so each has its own timer. Any exception from a subclass fails the request.
  */
 export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
   readonly kind = 'get';
@@ -61,7 +70,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
     this.isHeld = isHeld;
   }
 
-  /** Asks `node`, and acts on its answer. */
+  /** Sends one attempt to `node`, and handles its response. */
   protected abstract attempt(node: NodeState, call: Cancellation, timeoutMs: number): Promise<void>;
 
   run(): Promise<T> {
@@ -111,7 +120,9 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
     this.fail(this.lastFailure(this.mayPass(this.setback.code) ? story : ''));
   }
 
-  /** With the code of the last answer, which says more than TIMED_OUT. */
+  /**
+   * Builds an error with the code of the last response, which is more informative than TIMED_OUT.
+   */
   protected lastFailure(story = ''): KvError {
     const { connection } = this;
     const last = this.tried.at(-1);
@@ -135,7 +146,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
   }
 }
 
-/** Requests a page of a scan or snapshot. After a failure asks again, another node if it can. */
+/** Fetches one page of a scan or snapshot. Retries after a failure, on another node if possible. */
 export function retryPage<T extends { readonly token: Uint8Array }>(
   connection: Connection,
   retries: PageRetries,
@@ -203,7 +214,7 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
       const { code, message } = page;
       return this.refused(call, { code, message, outcome: 'none', receipt: undefined });
     }
-    // The time of a held call says nothing about its node.
+    // The duration of a long poll says nothing about the node's speed, so it is not recorded.
     if (!this.isHeld) this.accept(call);
     this.done(page);
   }

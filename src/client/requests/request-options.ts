@@ -1,3 +1,6 @@
+// Validates the options that the application passes to a call, and merges them with the Kv's
+// defaults into a `RequestPlan`. The `check…` functions throw INVALID_ARGUMENT, naming `field`.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import {
   CONSISTENCY_LEVELS,
@@ -21,38 +24,52 @@ import type { BatchOptions, KvDefaults, PutOptions, ReadOptions } from '../optio
 import type { LockAgeOption } from '../locks/lease-record.js';
 
 /**
- * The options of one request, checked and with all defaults filled in. No field is optional: V8 takes
- * microseconds for a copy such as `{ ...plan, onStuck }` if the original lacks the field.
+ * The validated options of one request, with all defaults filled in. No field is optional, because
+ * V8 takes microseconds for a copy such as `{ ...plan, onStuck }` if the original lacks the field.
  */
 export interface Plan extends CallOptions {
   readonly timeoutMs: number;
-  /** For messages: the timeout of the user's call, if this request is only a part of it. */
+  /** The timeout of the application's whole call, if this request is only a part of it. */
   readonly wholeTimeoutMs: number | undefined;
   readonly signal: AbortSignal | undefined;
-  /** Called when the request gives up its place. `hasNoQuorum`: a node has said why. */
+  /**
+   * Called when the request seems unable to reach its replicas, and releases its window slot.
+   * `hasNoQuorum` is true if a node has confirmed that with NO_QUORUM.
+   */
   readonly onStuck: ((hasNoQuorum: boolean) => void) | undefined;
-  /** The version that the caller gave, to send a write again. */
+  /** The version that the caller supplied to resend a write. */
   readonly version: Version | undefined;
-  /** For a put: milliseconds from its version until it expires. */
+  /** For a put: the time to live, counted from the timestamp of its version. */
   readonly ttlMs: number | undefined;
-  /** For a put: when it expires, if that was given instead. */
+  /** For a put: the absolute expiry time, as an alternative to `ttlMs`. */
   readonly expiresAtMs: number | undefined;
-  /** A request of a lock goes to the first replica of its key, where the waiters of all releases queue. */
+  /**
+   * Whether the request belongs to a lock or election. It then goes to its key's first replica, so
+   * that waiters join the same queue whichever SDK release they use.
+   */
   readonly isOfLock: boolean;
-  /** A read of a session: its `minVersion` is one that a replica has stored. */
+  /**
+   * Whether this is a read of a session, whose `minVersion` some replica is known to have stored.
+   */
   readonly isOfSession: boolean;
   /** The request is a step of a call that `close` waits for, so it may be sent during the close. */
   readonly isStep: boolean;
-  /** The request is a step of a call that has waited for the earlier writes of its key already. */
+  /** Whether the request is part of a call that has already waited for its key's earlier writes. */
   readonly hasHadItsTurn: boolean;
 }
 
-/** Whether a request keeps the order of its key. The waiters of a lock are independent callers. */
+/**
+ * Whether a request takes part in per-key call ordering. Lock requests do not, because the waiters
+ * of a lock are independent callers.
+ */
 export function isOrdered({ isOfLock, hasHadItsTurn }: Plan): boolean {
   return !isOfLock && !hasHadItsTurn;
 }
 
-/** The defaults of one Kv. They are plans, so that a request without options creates none. */
+/**
+ * The default options of one Kv. They are complete plans, so a request without options can use them
+ * without allocating.
+ */
 export interface Profile {
   readonly read: Plan;
   readonly write: Plan;
@@ -76,7 +93,10 @@ const BASE_PLAN: Plan = {
 
 export const BASE_PROFILE: Profile = { read: BASE_PLAN, write: BASE_PLAN };
 
-/** Applies `defaults`. A LOCAL level without a zone is refused only when a request uses it. */
+/**
+ * Returns `profile` with `defaults` applied. A LOCAL level without a zone is rejected only when a
+ * request uses it.
+ */
 export function profileWith(profile: Profile, defaults: KvDefaults): Profile {
   checkObject('options', defaults);
   const { consistency, profile: levels, zone, timeoutMs } = defaults;
@@ -96,7 +116,10 @@ function levelIn(field: string, level: Consistency | undefined): { level?: Consi
   return level === undefined ? {} : { level: checkLevel(field, level) };
 }
 
-/** The plan of a request. Throws INVALID_ARGUMENT if an option is out of bounds. */
+/**
+ * Merges a call's options into `base`. `expect` is the encoded condition of a compare-and-set.
+ * Throws INVALID_ARGUMENT if an option is invalid.
+ */
 export function planRequest(
   base: Plan,
   options: (ReadOptions & PutOptions) | BatchOptions | undefined,
@@ -142,7 +165,10 @@ export function planRequest(
   return plan;
 }
 
-/** When a put expires. Only once its version is known can that time be found to have passed. */
+/**
+ * Validates and returns a put's expiry options. Whether the expiry has already passed is checked
+ * later, once the write's version is known.
+ */
 export function lifetimeOf(
   options: Pick<PutOptions, 'ttlMs' | 'expiresAtMs'>,
 ): Pick<Plan, 'ttlMs' | 'expiresAtMs'> {
@@ -155,7 +181,7 @@ export function lifetimeOf(
   return { ttlMs, expiresAtMs };
 }
 
-/** The plan of one write in a batch: the batch's plan with the options of the item. */
+/** Returns the plan of one write in a batch: the batch's plan plus the item's own options. */
 export function planOfItem(
   plan: Plan,
   item: Pick<PutOptions, 'version' | 'ttlMs' | 'expiresAtMs'>,
@@ -176,9 +202,12 @@ export function isObject(value: unknown): value is object {
   return typeof value === 'object' && value !== null;
 }
 
-/** For options that are read after the call has returned, when the caller may have reused them. */
+/**
+ * Copies options that are read after the call has returned, when the caller may have reused the
+ * object. Anything other than a plain object is returned unchanged.
+ */
 export function copyOptions<T>(options: T): T {
-  // A plain object of any realm has a prototype that has none itself.
+  // A plain object's prototype has no prototype itself. This test also works across realms.
   const prototype: unknown = isObject(options) && Object.getPrototypeOf(options);
   if (!prototype || Object.getPrototypeOf(prototype) !== null) return options;
   const copy = { ...options } as Record<string, unknown>;
@@ -214,7 +243,7 @@ export function checkTimeout(field: string, value: number): number {
 }
 
 export function checkSignal(signal: AbortSignal): AbortSignal {
-  // By its shape, because jsdom and polyfills have classes of their own.
+  // Check the shape rather than the class, because jsdom and polyfills have their own classes.
   const { aborted, addEventListener } = Object(signal) as Record<string, unknown>;
   if (typeof aborted === 'boolean' && typeof addEventListener === 'function') return signal;
   throw invalidArgument('signal', `must be an AbortSignal, got ${typeOf(signal)}`);
@@ -239,6 +268,7 @@ function checkLevel(field: string, level: Consistency): Consistency {
 
 function checkZone(zone: string): string {
   if (typeof zone === 'string' && zone.length > 0 && zone.length <= 64) {
+    // Called only to reject text that UTF-8 cannot represent.
     encodeText('zone', zone);
     return zone;
   }

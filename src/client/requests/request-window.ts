@@ -5,46 +5,59 @@ import { REQUEST_WINDOW, SWEEP_MS } from '../tuning.js';
 import { OpenWrites, type KeyWrite } from '../ordering/open-writes.js';
 
 /**
- * A request in the window or waiting for it. Its `previous` and `next` fields form the list, so
- * that a request needs no extra object.
+ * A request that is in flight or waiting in a {@link RequestWindow}. `previous` and `next` make it
+ * a node of the window's linked list, so it needs no extra object.
  */
 export interface Queued extends Ticket, KeyWrite {
+  /** Whether this is a LINEARIZABLE write. */
   readonly isLinearWrite: boolean;
-  /** False during the call that adds the request, so `start` can tell whether it had to wait. */
+  /**
+   * False until `RequestWindow.add` returns, so that `start` can tell whether the request waited.
+   */
   hasWaited: boolean;
-  /** When {@link Queued.wake} is due, on the monotonic clock. */
+  /** When {@link WindowedRequest.wake} is due, on the monotonic clock. */
   wakeAtMs: number;
   previous: Queued | undefined;
   next: Queued | undefined;
-  /** Puts the request in line with the calls of its key. If false, it must wait, and calls `admit` later. */
+  /**
+   * Registers the request in its key's call order. Returns false if it must wait for earlier calls,
+   * in which case it calls `RequestWindow.admit` itself later.
+   */
   joinOrder(): boolean;
   wake(nowMs: number): void;
   abort(cause: unknown, message: string): void;
+  /** Called when the first node has completed the connection's handshake. */
   greeted(nowMs: number): void;
+  /** Called when the endpoints turn out to belong to a different cluster. */
   clusterReplaced(): void;
 }
 
 /**
- * Limits what one connection sends at a time. Without a limit, a loop that starts a million writes
- * would overload the nodes, and most would time out. So only a window of requests is in flight, and
- * the others wait here. One timer checks the deadlines of all of them. It runs only while there are
- * any.
+ * Limits the requests that one connection has in flight, and queues the rest. Without a limit, a
+ * loop that starts a million writes would overload the nodes, and most would time out.
+ *
+ * It also serves as the timer of all requests: while there are any, a periodic *sweep* wakes those
+ * whose deadline, backoff or hedging check is due.
  */
 export class RequestWindow {
   readonly #window = new Window(REQUEST_WINDOW);
+  /** An additional per-key limit, which LINEARIZABLE writes must pass first. */
   readonly openWrites = new OpenWrites();
-  /** The list of all requests: those in flight, then those that wait, the oldest first. */
+  /** A linked list of all requests: those in flight, then the waiting ones, oldest first. */
   #first: Queued | undefined;
   #last: Queued | undefined;
   #lastInFlight: Queued | undefined;
   #count = 0;
   /** No request has to be woken before this time. */
   #wakeAtMs = Infinity;
-  /** `#wakeAtMs` of the requests that wait. They may be many, so a sweep skips them until then. */
+  /**
+   * The earliest wake time of the waiting requests. There may be many, so sweeps skip them until
+   * then.
+   */
   #waitingWakeAtMs = Infinity;
   #sweeping = false;
   #onIdle: (() => void) | undefined;
-  /** Calls such as `atomic`, which make several requests one after the other. */
+  /** The number of running calls that make several requests in sequence, such as `atomic`. */
   #tasks = 0;
 
   constructor(
@@ -62,7 +75,7 @@ export class RequestWindow {
     operation.hasWaited = true;
   }
 
-  /** Starts a request that was added, as soon as there is room for it. */
+  /** Starts a request that was added earlier, as soon as a slot is free. */
   admit(operation: Queued, nowMs: number): void {
     if (operation.isLinearWrite) {
       const start = () => this.#window.enter(operation, this.clock.monotonicMs());
@@ -71,7 +84,7 @@ export class RequestWindow {
     } else this.#window.enter(operation, nowMs);
   }
 
-  /** Called when a request has its place in the window. */
+  /** Moves a request that has received a slot to the in-flight part of the list. */
   started(operation: Queued): void {
     if (operation.previous !== this.#lastInFlight) {
       this.#unlink(operation);
@@ -80,7 +93,9 @@ export class RequestWindow {
     this.#lastInFlight = operation;
   }
 
-  /** Frees the place of `operation`, which goes on without one, within the retry budget. */
+  /**
+   * Frees the slot of a request that is still running. Only the retry budget limits it afterwards.
+   */
   release(operation: Queued, nowMs: number): void {
     this.#window.leave(operation, nowMs);
   }
@@ -95,7 +110,7 @@ export class RequestWindow {
     this.#tellIdle();
   }
 
-  /** Counts `task` as in flight until it ends, also between its requests. */
+  /** Runs `task`, and counts the connection as busy until it ends, even between its requests. */
   async during<T>(task: () => Promise<T>): Promise<T> {
     this.#tasks++;
     try {
@@ -120,15 +135,15 @@ export class RequestWindow {
       isLate = true;
       this.#onIdle?.();
     });
-    // A request that ends may start another one, so the window can be empty for just an instant.
+    // A request that ends may start another, so check again after every notification.
     const isOver = () => isLate || this.#isIdle;
     while (!isOver()) await new Promise<void>((resolve) => (this.#onIdle = resolve));
     cancel();
   }
 
   /**
-   * Aborts all requests, the newest first. Each one that ends frees its place, and an older-first
-   * order would send those that are about to be aborted.
+   * Aborts all requests, newest first. Each abort frees a slot, so going oldest first would send
+   * waiting requests that are about to be aborted.
    */
   abortAll(message: string): void {
     while (this.#last !== undefined) this.#last.abort(undefined, message);

@@ -1,3 +1,7 @@
+// The single-key write requests (put, delete, compare-and-set and counter addition), and the query
+// behind `kv.outcome`. Each class builds its request and interprets a successful response. The base
+// class, `ClientOperation`, handles queuing, retries and errors.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { sumIn, withoutSum } from '../../core/paxos/addition.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
@@ -31,7 +35,7 @@ import type { Connection } from '../connection.js';
 import { parseRequestId } from '../../core/paxos/request-id.js';
 import { storedKey } from '../keys.js';
 
-/** Turns the result of a single operation into a promise. */
+/** Exposes the result of a single operation as a promise. */
 export class PromisedResult<R> implements Outlet<R> {
   readonly promise: Promise<R>;
   #resolve!: (result: R) => void;
@@ -49,7 +53,8 @@ export class PromisedResult<R> implements Outlet<R> {
   }
 
   failed(_index: number, error: KvError, isLate = false): void {
-    // Refusals come in masses, and must stay cheap.
+    // Capture the stack again so that it shows the caller, except for OVERLOADED errors, which come
+    // in large numbers and must stay cheap.
     if (isLate && error.code !== 'OVERLOADED')
       Promise.reject(error).catch(rethrowWithCallerStack).then(this.#resolve, this.#reject);
     else this.#reject(error);
@@ -64,14 +69,18 @@ export interface Reader<R> {
     receipt: Receipt | undefined,
     lockAgeMs: number | undefined,
   ): R;
-  /** Told of the record that a get has found, also of a tombstone. */
+  /** Called with the record that a get has found, even if it is a tombstone. */
   saw?(fields: RecordFields): void;
 }
 
-/** A put or delete, also a conditional one. Its version and record are made once, here. */
+/**
+ * The base class of all single-key writes. It assigns the version ("stamp") and encodes the record,
+ * which retries then reuse. It also registers the write in its key's call order.
+ */
 abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrite {
   abstract readonly writeKind: WriteKind;
-  // Set by the constructor alone: field initializers would cost each write another call.
+  // These are set only by the constructor, because field initializers would cost each write an
+  // extra function call.
   declare place: Place | undefined;
   declare private readonly isOrdered: boolean;
 
@@ -83,7 +92,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     outlet: Outlet<R>,
     index: number,
   ) {
-    // The stamp and the expiry may throw, so they come before `super` registers the operation with its signal.
+    // These steps may throw, so they come before `super` registers the operation with its signal.
     const version = plan.version ?? connection.stamp();
     const expiresAtMs = expiryOfWrite(plan, version);
     const stays = { version, tombstone: value === undefined, value: value ?? NO_BYTES };
@@ -106,7 +115,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   }
 
   resume(): void {
-    // The writes that it has waited for may have taken effect above its stamp.
+    // The writes that this one waited for may have taken effect at a higher version than its own.
     if (this.writeKind === 'stamped' && !this.keepsStamp) super.restamp();
     this.connection.window.admit(this, this.connection.nowMs());
   }
@@ -118,7 +127,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
 
   protected override restamp(): void {
     const below = this.writeKind === 'stamped' ? this.place?.stampBeforeLaterWrites() : undefined;
-    // A later write replaces this one, so its time to live does not matter.
+    // A later write overwrites this one, so the age limit that protects its time to live is moot.
     if (below !== undefined) this.options = { ...this.options, maxLagMs: 0 };
     super.restamp(below);
   }
@@ -136,14 +145,14 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     this.leaveOrder(error);
   }
 
-  /** Lets the other calls of the key go on after a failure. */
+  /** Unblocks the later calls on the key after a failure. */
   protected leaveOrder(_error?: KvError): void {
     this.connection.order.endWrite(this, undefined, this.connection);
   }
 
   /**
-   * The result of a LINEARIZABLE write: the version at which it took effect, undefined if the key
-   * held something else, or the reason why it never takes effect.
+   * Interprets the response to a LINEARIZABLE write. Returns the version at which it took effect,
+   * undefined if its condition did not match, or an error.
    */
   protected tookEffectAt({ result, version }: NodeAnswer): Version | undefined | KvError {
     if (result === ANSWERED.lost) return undefined;
@@ -176,8 +185,8 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
 }
 
 /**
- * Writes a value, or a tombstone if `value` is undefined. The constructor throws INVALID_ARGUMENT
- * if the write has expired already.
+ * A put, or a delete if `value` is undefined. The constructor throws INVALID_ARGUMENT if the expiry
+ * has already passed.
  */
 export class Write extends StampedWrite<Written> {
   get writeKind(): WriteKind {
@@ -191,8 +200,10 @@ export class Write extends StampedWrite<Written> {
   }
 
   /**
-   * If this write may have taken effect, the earlier ones that were left out for it must not be sent:
-   * they would replace it. So it goes on for them, under its version, for as long as they wait.
+   * Of several queued LINEARIZABLE writes of a key, only the last is sent, and the others are
+   * skipped. If that write fails with an unknown outcome, the skipped ones must not be sent,
+   * because they could overwrite it. Instead it is resent on their behalf, with the same version,
+   * for as long as any of their callers is waiting.
    */
   protected override leaveOrder(error: KvError): void {
     const { connection, place } = this;
@@ -227,13 +238,13 @@ export class Write extends StampedWrite<Written> {
     }
   }
 
-  /** How much longer the caller of this write waits. */
+  /** How much longer the caller of this write will wait. */
   get #leftMs(): number {
     const isCancelled = this.plan.signal?.aborted === true;
     return isCancelled ? 0 : this.deadlineMs - this.connection.nowMs();
   }
 
-  /** Ends a write that was left out for one that has failed with `error`. */
+  /** Fails a write that was skipped in favor of a later one, which has failed with `error`. */
   #failWith(error: KvError): void {
     const { signal } = this.plan;
     if (signal?.aborted === true) return this.abort(signal.reason);
@@ -249,6 +260,7 @@ export class Write extends StampedWrite<Written> {
 
   protected override succeed(answer: NodeAnswer): void {
     if (this.options.level === 'LINEARIZABLE') return this.#tookEffect(answer);
+    // `shadow` is set if the key already has a newer version, which hides this write.
     const { shadow, receipt } = answer;
     const version = answer.version === undefined ? this.version : readVersion(answer.version, 0);
     this.connection.observe(version);
@@ -275,7 +287,7 @@ export class Write extends StampedWrite<Written> {
   }
 }
 
-/** Writes as {@link Write} does, but only if the key holds what the plan expects. */
+/** A put or delete that takes effect only if the key matches the condition in `plan.expect`. */
 export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
   readonly writeKind = 'conditional';
 
@@ -317,14 +329,15 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
 }
 
 /**
- * No record has version 0. A node that does not know the kind of addition sees a compare-and-set
- * that cannot succeed, and changes nothing.
+ * A condition that never matches, because no record has version 0. A node too old to support an
+ * addition treats it as a compare-and-set with this condition, and changes nothing.
  */
 const NEVER = encodeExpectation({ kind: 'version', version: ZERO_VERSION });
 
 /**
- * Adds to a counter, and gives it the plan's `ttlMs` if it has no expiry. `sum` is undefined if
- * nothing was added: the key holds no counter that can take it, or the node lacks the feature.
+ * Adds to a counter on the server, and applies the plan's `ttlMs` if the counter has no expiry.
+ * `sum` is undefined if nothing was added, because the key holds no counter that can take the
+ * delta, or because the node lacks the feature.
  */
 export class Add extends StampedWrite<{ readonly sum: number | undefined }> {
   readonly writeKind = 'conditional';
@@ -341,12 +354,14 @@ export class Add extends StampedWrite<{ readonly sum: number | undefined }> {
     const own = { ...plan, add, addWithTtl: hasTtl ? delta : 0, inTurn: true, expect: NEVER };
     // The record carries the time to live, which a tombstone cannot have.
     super(connection, key, hasTtl ? NO_BYTES : undefined, own, outlet, 0);
-    // No lag limit: the node counts the time to live from its own clock, not from the stamp.
+    // Undo the base class's age limit on the version. It is unnecessary here, because the node
+    // counts the time to live from its own clock.
     this.options = own;
   }
 
   protected override succeed(answer: NodeAnswer): void {
     const { result, version } = answer;
+    // The node reports the counter's new value inside the version field.
     if (result === ANSWERED.added && version !== undefined) {
       const told = readVersion(version, 0);
       this.connection.observe(told);
@@ -358,9 +373,9 @@ export class Add extends StampedWrite<{ readonly sum: number | undefined }> {
   }
 }
 
-/** Asks what became of a LINEARIZABLE request. */
+/** Queries the outcome of an earlier LINEARIZABLE request, for `kv.outcome`. */
 export class OutcomeQuestion extends ClientOperation<RequestOutcome> {
-  /** Throws INVALID_ARGUMENT if `requestId` is none. */
+  /** Throws INVALID_ARGUMENT if `requestId` is malformed. */
   constructor(
     connection: Connection,
     requestId: string,
@@ -387,21 +402,24 @@ export class OutcomeQuestion extends ClientOperation<RequestOutcome> {
     } else if (result === ANSWERED.applied && told !== undefined) {
       this.done({ result: 'applied', version: told });
     } else if (result === ANSWERED.added && told !== undefined) {
-      // A node that does not know additions reports the version as stored, with the sum in it.
+      // A node that predates additions reports the version as stored, with the sum still in it.
       this.done({ result: 'applied', version: withoutSum(told) });
     } else {
       this.fail(new KvError('INCOMPATIBLE', 'The node did not say what became of the request.'));
     }
   }
 
-  /** A node refuses this question only if the key no longer remembers the request. */
+  /** A node responds to this query with REFUSED only if the key no longer remembers the request. */
   protected override fail(error: KvError): void {
     if (error.code === 'REFUSED') this.done({ result: 'forgotten' });
     else super.fail(error);
   }
 }
 
-/** When a write with this version expires. Throws INVALID_ARGUMENT if that is out of bounds. */
+/**
+ * Returns the expiry time of a write with this version. Throws INVALID_ARGUMENT if it is out of
+ * range.
+ */
 function expiryOfWrite({ ttlMs, expiresAtMs: given }: Plan, version: Version): number | undefined {
   const expiresAtMs = ttlMs === undefined ? given : expiryAfter(version, ttlMs);
   const problem = expiresAtMs === undefined ? undefined : checkExpiry(version, expiresAtMs);

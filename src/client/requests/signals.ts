@@ -1,3 +1,6 @@
+// AbortSignal helpers that let many requests share one long-lived signal from the application
+// without leaking listeners.
+
 import { KvError } from '../../core/errors.js';
 
 /** Something that a signal can cancel, such as an AbortController. */
@@ -16,10 +19,11 @@ class SignalGroup {
 
   constructor(readonly signal: AbortSignal) {}
 
+  /** Called by the signal on abort, because this object is registered as its event listener. */
   handleEvent(): void {
     groups.delete(this.signal);
-    // The newest first. Cancelling a request frees its place in the window, and an older-first
-    // order would send requests that are about to be cancelled.
+    // Abort the newest first. Canceling a request frees a slot for a queued one, so going oldest
+    // first would send requests that are about to be canceled.
     for (const member of [...this.members].reverse()) member.abort(this.signal.reason);
   }
 }
@@ -27,8 +31,8 @@ class SignalGroup {
 const groups = new WeakMap<AbortSignal, SignalGroup>();
 
 /**
- * Aborts `member` when the signal fires, until it is released. The signal gets one listener for all
- * members, because Node.js warns of a leak from the eleventh listener on.
+ * Aborts `member` when the signal is aborted, until {@link unlinkFromSignal} is called. All members
+ * share one listener, because Node.js warns of a leak when a signal has more than ten.
  */
 export function abortWith(signal: AbortSignal, member: Abortable): void {
   let group = groups.get(signal);
@@ -48,9 +52,9 @@ export function releaseFrom(signal: AbortSignal, member: Abortable): void {
 }
 
 /**
- * A signal that fires with the first of several, until it is released. AbortSignal.any leaves an
- * entry on each signal for as long as that signal lives, and a signal may live as long as the
- * process.
+ * A signal that is aborted as soon as any of several signals is. Unlike `AbortSignal.any`, it can
+ * be released. That function leaves an entry on each signal for the signal's lifetime, which may be
+ * that of the process.
  */
 export class FirstOf {
   readonly #own = new AbortController();

@@ -1,3 +1,6 @@
+// Handles STALE, the error of a read whose `minVersion` none of the responding replicas has. The
+// response's receipt, which lists what each replica returned, shows whether a retry can help.
+
 import { KvError, type KvErrorDetails } from '../../core/errors.js';
 import { MAX_RETRY_AGE_MS } from '../../core/limits.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
@@ -9,9 +12,11 @@ const SESSION_REMEDY = 'start a new session: call kv.session() without the token
 const READ_REMEDY = 'read without minVersion';
 
 /**
- * Whether the write that a read asks for is lost, so that retries are useless: every replica has
- * responded without it, and it cannot be in flight. A session asks only for versions that a replica
- * has stored. Any other version may still arrive, until nodes refuse it for its age.
+ * Whether the write that `minVersion` refers to is lost, so that retries are useless: every replica
+ * has responded without it, and it cannot still be in flight.
+ *
+ * A session requires only versions that a replica has already stored, so those are never in flight.
+ * Any other version may still arrive, until it is so old that nodes would reject it.
  */
 export function isWriteLost(
   connection: Connection,
@@ -24,7 +29,7 @@ export function isWriteLost(
   return plan.isOfSession || ageMs > MAX_RETRY_AGE_MS + connection.view().maxDriftMs;
 }
 
-/** The STALE error of a read, with advice that fits what the replicas have responded. */
+/** Builds the STALE error of a read, with advice that depends on the replicas' responses. */
 export function staleError(
   connection: Connection,
   plan: Plan,
@@ -54,7 +59,7 @@ export function staleError(
   return new KvError('STALE', message, { ...details, advice });
 }
 
-/** The replicas that have not shown that they lack `minVersion`. */
+/** Returns the replicas that may have `minVersion`, including those that did not respond. */
 function possibleHolders({ minVersion }: Plan, { replicas }: Receipt): string[] {
   const wanted = readVersion(minVersion, 0);
   return replicas

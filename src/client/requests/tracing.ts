@@ -1,3 +1,6 @@
+// OpenTelemetry tracing for SDK requests, enabled by the `trace` option of `connect`. Each request
+// gets a span, with a child span for each attempt.
+
 import { invalidArgument, messageOf } from '../../core/errors.js';
 import { encodeTraceParent, methodOf } from '../../core/traceparent.js';
 import type { Link } from '../../io/messages/link.js';
@@ -8,15 +11,19 @@ const CLIENT = 2;
 const ERROR = 2;
 const SAMPLED = 1;
 
-/** A batch, or a lock that is renewed for days, would make a trace that no tool can show. */
+/**
+ * Without this limit, a large batch or a lock renewed for days would produce an unusably large
+ * trace.
+ */
 const MAX_OPERATIONS_PER_SPAN = 64;
 
 /** Records operations as children of the application's active span, if that is sampled. */
 export class Tracing {
+  /** The number of operations traced so far under each of the application's spans. */
   readonly #operations = new WeakMap<TraceSpan, number>();
   #hasWarned = false;
 
-  /** Throws INVALID_ARGUMENT if `api` is something else. */
+  /** Throws INVALID_ARGUMENT if `api` is not OpenTelemetry's `trace` object. */
   constructor(readonly api: TraceApi) {
     const methods = ['getActiveSpan', 'getTracer', 'setSpan'] as const;
     if (methods.some((name) => typeof api?.[name] !== 'function')) {
@@ -35,7 +42,7 @@ export class Tracing {
     });
   }
 
-  /** The tracer is the application's code. If it throws, only a span is lost. */
+  /** Runs code that calls the application's tracer. If the tracer throws, only the span is lost. */
   guarded<T>(action: () => T): T | undefined {
     try {
       return action();
@@ -67,7 +74,10 @@ export class OperationTrace {
     this.#span = tracer.startSpan(operation, { kind: CLIENT, attributes });
   }
 
-  /** Begins an attempt, and gives up an unanswered one. Returns the request to send. */
+  /**
+   * Starts an attempt's span, and ends the previous one if it has had no response. Returns the
+   * request to send, with a W3C `traceparent` if the span is sampled.
+   */
   attempt<Request>(link: Link, request: Request): Request {
     return this.tracing.guarded(() => this.#beginAttempt(link, request)) ?? request;
   }
@@ -88,7 +98,8 @@ export class OperationTrace {
       'server.address': endpoint.slice(0, colon),
       'server.port': Number(endpoint.slice(colon + 1)),
     };
-    // A retry begins in a timer, where the active span is that of some other request.
+    // Set the parent explicitly: a retry starts in a timer, where the active span belongs to some
+    // other request.
     const parent = api.setSpan(contextOf(new Map()), this.#span);
     const span = api.getTracer('quorate').startSpan(method, { kind: CLIENT, attributes }, parent);
     this.#attempt = span;
@@ -96,7 +107,7 @@ export class OperationTrace {
     return { ...request, traceparent: encodeTraceParent(span.spanContext()) };
   }
 
-  /** Ends the attempt in flight, if there is one. */
+  /** Ends the span of the attempt in flight, if there is one. */
   answered(error?: string): void {
     const attempt = this.#attempt;
     if (attempt === undefined) return;
@@ -128,6 +139,7 @@ function end(span: TraceSpan, error: string | undefined): void {
   span.end();
 }
 
+/** Creates a minimal OpenTelemetry context, so that the SDK need not import the library. */
 function contextOf(values: ReadonlyMap<symbol, unknown>): TraceContext {
   return {
     getValue: (key) => values.get(key),

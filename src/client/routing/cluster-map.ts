@@ -1,3 +1,6 @@
+// The SDK's view of the cluster. It keeps a link (a reconnecting channel) to each member, tracks
+// the member list, and chooses the node for each request.
+
 import { backoffMs } from '../../core/load/backoff.js';
 import { KvError } from '../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
@@ -13,53 +16,63 @@ import { foreignness, replacementAt } from './foreign-nodes.js';
 import { costOf, NO_REPLICA, type RouteRequest } from './route-cost.js';
 import { FAR } from '../tuning.js';
 
-/** A node that leaves the cluster gets this long to answer what it has been sent. */
+/** How long a node that left the cluster has to respond to the calls in flight. */
 const LEAVE_MS = 1_000;
-/** At most this many links to one endpoint connect at once. A balancer may pick a frozen node. */
+/**
+ * The maximum number of links that connect to one endpoint at once. More than one is allowed
+ * because a load balancer may pick a frozen node.
+ */
 const MAX_PENDING_LINKS = 2;
-/** Pause before asking again whether unconnected members have moved to other addresses. */
+/** The backoff for rereading the member list, in case disconnected members have new addresses. */
 const READ_LIST_AGAIN = { baseMs: 2_000, maxMs: 30_000 };
-/** Pause before asking again for the identity of a cluster that is still choosing it. */
+/**
+ * The backoff for polling the identity (a random id) of a new cluster that has not yet agreed on
+ * one.
+ */
 const ASK_IDENTITY_AGAIN = { baseMs: 50, maxMs: 2_000 };
 
 export interface ClusterEvents {
-  /** A node of this connection's cluster has greeted. */
+  /** Called when a node of this connection's cluster completes its handshake. */
   onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void;
-  /** A link has opened or closed. */
+  /** Called when a link opens or closes. */
   onChange(): void;
-  /** The map now shows another cluster, none of whose nodes is connected yet. */
+  /** Called when the map switches to a different cluster, before any of its nodes is connected. */
   onReplaced(welcome: Welcome): void;
 }
 
 /**
- * Knows the nodes of the cluster: which are connected, which replicate a key, and which to ask.
+ * Tracks which nodes are connected, which replicate a key, and which should receive a request.
  *
- * The endpoints that the user named are only a way in: each may be a name for several nodes, a
- * balancer or a tunnel. The first greeting lists the members, and each member then gets a *direct*
- * link, to its address in that list. Until that is open, any other link that reached it stands in.
+ * The user's endpoints are only entry points: each may be a DNS name for several nodes, a load
+ * balancer or a tunnel. In the handshake, a node sends a `Welcome` that lists the members. Each
+ * member then gets a *direct* link to its listed address. Until that link opens, any other link
+ * that reached the member is used instead.
  *
- * Only a greeting tells the member list and the identity of the cluster. So to learn of changes,
- * the map opens one more link to a connected node, reads its greeting, and closes the link.
+ * Only a `Welcome` carries the member list and the cluster identity. To learn of changes, the map
+ * therefore opens a temporary link to a connected node, reads its `Welcome`, and closes the link.
  */
 export class ClusterMap {
   readonly batching: WriteBatching;
   /** The endpoints that the user named. */
   #endpoints: readonly string[] = [];
-  /** Endpoints that are not tried again. */
+  /** Endpoints that failed permanently and are not dialed again. */
   #givenUp: RefusedEndpoint[] = [];
   #nodes: NodeState[] = [];
-  /** Links that were dropped, and still wait for answers. */
+  /** Links that were dropped, but are still waiting for responses. */
   readonly #leaving = new Set<Link>();
-  /** The greeting with the newest member list. */
+  /** The `Welcome` with the newest member list. */
   #welcome: Welcome | undefined;
-  /** Empty until a node tells the identity. From then on, nodes of other clusters are refused. */
+  /**
+   * The cluster identity, or '' until a node reports it. From then on, nodes of other clusters are
+   * rejected.
+   */
   #identity = '';
   #placement: Placement | undefined;
   #coordinators: Placement['preference'] | undefined;
-  /** The node of each member, by its index in the placement; undefined until it has greeted. */
+  /** Each member's node, by its index in the placement. Undefined until its first handshake. */
   #byMember: (NodeState | undefined)[] = [];
   #closed = false;
-  /** A link that is open only to read a greeting. There is at most one. */
+  /** The temporary link that is open only to read a `Welcome`. There is at most one. */
   #greetingLink: Link | undefined;
   #listReads = 0;
   #readListAtMs = -Infinity;
@@ -80,6 +93,7 @@ export class ClusterMap {
     return this.#nodes;
   }
 
+  /** The endpoints that failed permanently or that lead to a different cluster. */
   get refused(): readonly RefusedEndpoint[] {
     const foreign = this.#nodes.flatMap(({ endpoint, failure }) =>
       failure?.code === 'WRONG_CLUSTER'
@@ -93,7 +107,7 @@ export class ClusterMap {
     return this.#identity;
   }
 
-  /** Undefined until a node has greeted. */
+  /** Undefined until the first handshake completes. */
   get welcome(): Welcome | undefined {
     return this.#welcome;
   }
@@ -104,15 +118,18 @@ export class ClusterMap {
   }
 
   /**
-   * The user's endpoints that may lead to a member that is not connected, such as a balancer. Empty
-   * while no node is connected, because all endpoints are then dialled anyway.
+   * The user's endpoints that may lead to a disconnected member, such as a load balancer. Empty
+   * while no node is connected, because all endpoints are then dialed anyway.
    */
   get waysIn(): readonly string[] {
     if (this.#closed || this.#reachesAllMembers || !this.#nodes.some(({ open }) => open)) return [];
     return this.#endpoints.filter((at) => !this.#isMemberAddress(at) && !this.#isGivenUp(at));
   }
 
-  /** Opens one more link to each of {@link waysIn}. Only links that reach a new node are kept. */
+  /**
+   * Opens one more link to each of the {@link indirectEndpoints}. Only links that reach a new node
+   * are kept.
+   */
   dialAgain(): void {
     for (const endpoint of this.waysIn) {
       const pending = this.#nodes.filter((node) => node.endpoint === endpoint && !node.open);
@@ -129,14 +146,14 @@ export class ClusterMap {
   }
 
   /**
-   * The node with the lowest cost (`route-cost.ts`), other than `except`; undefined if there is
-   * none.
+   * Returns the connected node with the lowest routing cost, other than `except`, or undefined if
+   * there is none.
    *
-   * A replica of the key is best, because another node would have to pass the request on. Of
-   * equally good replicas the first in the preference list wins, which spreads the load. Rounds
-   * have an order of their own (`coordinators.ts`). A batched write prefers the node that gets the
-   * other writes of this turn. A small one goes there even if that node is no replica, to save a
-   * frame.
+   * - A replica of the key is preferred, because any other node would have to forward the request.
+   * - Among equally good replicas, the first in the preference list wins, which spreads the load.
+   *   LINEARIZABLE requests use the order from `computeCoordinatorOrder` instead.
+   * - A batchable write prefers the node that receives the other writes of this event loop turn. A
+   *   small write goes there even if that node is not a replica, to save a message.
    */
   route(request: RouteRequest, nowMs: number, except?: NodeState): NodeState | undefined {
     let best: NodeState | undefined;
@@ -167,7 +184,8 @@ export class ClusterMap {
         joined?.open === true && joined !== except && costOf(joined, request, nowMs) <= bestCost;
       return isAsGood ? joined : best;
     }
-    // No good replica is left. Start at a node chosen by the key, so that such requests are spread.
+    // No healthy replica is available, so consider all nodes. The key selects the starting node, to
+    // spread such requests.
     const nodes = this.#nodes;
     for (let i = 0; i < nodes.length; i++) {
       const node = nodes[(request.keyHash + i) % nodes.length] as NodeState;
@@ -199,6 +217,7 @@ export class ClusterMap {
     this.#markSlowNodes();
   }
 
+  /** Builds the description of the cluster that the SDK shows to applications. */
   view(clockOffsetMs: number, hedgedRequests: number): ClusterView {
     const welcome = this.#welcome;
     if (welcome === undefined || this.#placement === undefined) {
@@ -230,7 +249,10 @@ export class ClusterMap {
     };
   }
 
-  /** A member that is not connected may have moved. So its address is read again now and then. */
+  /**
+   * Called periodically. Redials members, and rereads the member list with backoff while any member
+   * is disconnected, because its address may have changed.
+   */
   lookForMoved(nowMs: number): void {
     const isDue = nowMs >= this.#dialDirectAtMs;
     if (isDue) this.#dialDirectAtMs = nowMs + READ_LIST_AGAIN.maxMs;
@@ -240,7 +262,7 @@ export class ClusterMap {
     else this.greetAgain(nowMs);
   }
 
-  /** Reads a new greeting of a connected node, with the member list and the identity. */
+  /** Fetches a new `Welcome` from a connected node, to refresh the member list and the identity. */
   greetAgain(nowMs: number): void {
     const open = this.#nodes.filter((node) => node.open);
     const asked = open[this.#listReads % open.length];
@@ -263,7 +285,10 @@ export class ClusterMap {
     this.#greetingLink = link;
   }
 
-  /** Waits for no call: a ping or probe to a frozen node would hold it up. */
+  /**
+   * Closes all links without waiting for calls, because a ping or probe to a frozen node would
+   * block that.
+   */
   async close(): Promise<void> {
     this.#closed = true;
     this.#cancelIdentityAsk?.();
@@ -296,7 +321,10 @@ export class ClusterMap {
     this.#connect(node);
   }
 
-  /** The link names no identity, so that a node of another cluster also greets, with its own. */
+  /**
+   * Opens the node's link. It sends no cluster identity, so that even a node of another cluster
+   * completes the handshake and reveals its own.
+   */
   #connect(node: NodeState): void {
     const link = this.linker.open(node.endpoint, (state) => {
       if (node.link === link) this.#onState(node, state);
@@ -321,7 +349,8 @@ export class ClusterMap {
       this.#linkMembers(false);
     }
     if (this.#welcome !== undefined && !this.#nodes.some(({ open }) => open)) {
-      // An endpoint that was dropped because its node had another link may lead elsewhere by now.
+      // No node is connected, so redial the user's endpoints. One that was dropped as a duplicate
+      // may lead to a different node by now.
       this.open(this.#endpoints);
       const replacement = replacementAt(this.#endpoints, this.#nodes);
       if (replacement !== undefined) this.#changeCluster(replacement);
@@ -330,7 +359,7 @@ export class ClusterMap {
     this.events.onChange();
   }
 
-  /** Forgets the cluster, and connects to the one that has taken its place. */
+  /** Forgets the current cluster, and connects to the one that has replaced it. */
   #changeCluster(welcome: Welcome): void {
     for (const node of this.#nodes) this.#drop(node);
     void this.#greetingLink?.close(0);
@@ -343,8 +372,8 @@ export class ClusterMap {
   }
 
   /**
-   * A new cluster greets before it has chosen its identity. So greetings are read again and again
-   * while the identity of this connection's cluster, or of a refused node, is unknown.
+   * Repeats handshakes while the identity of this connection's cluster, or of a rejected node, is
+   * unknown. A new cluster accepts connections before it has chosen its identity.
    */
   #askForIdentity(): void {
     if (this.#cancelIdentityAsk !== undefined || this.#closed) return;
@@ -363,7 +392,7 @@ export class ClusterMap {
           void node.link.close(0);
           this.#connect(node);
         }
-        // Otherwise `#onState` of the new links asks again.
+        // If links were reopened, their `#onState` schedules the next poll.
         if (others.length === 0) this.#askForIdentity();
       },
     );
@@ -373,7 +402,8 @@ export class ClusterMap {
     const foreign = foreignness(welcome, this.#welcome, this.#identity);
     if (foreign !== undefined) {
       if (node.foreign === undefined) {
-        // The cluster may have been replaced. Only failures from now on show that its nodes are gone.
+        // The cluster may have been replaced. Only connection failures from now on count as
+        // evidence that its nodes are gone.
         this.#identityAsks = 0;
         for (const other of this.#nodes) other.isUnreachable = false;
       }
@@ -384,7 +414,7 @@ export class ClusterMap {
       (other) => other !== node && (other.nodeId ?? other.memberId) === welcome.nodeId,
     );
     const rival = others.find(({ open }) => open);
-    // One link to a node is enough. The direct one wins, and otherwise the older one.
+    // Keep one link per node: the direct one if there is one, and otherwise the older one.
     if (rival !== undefined && (rival.isDirect || !node.isAddressOf(welcome)))
       return this.#drop(node);
     node.opened(welcome);
@@ -414,8 +444,8 @@ export class ClusterMap {
   }
 
   /**
-   * Dials the address of each member that is not connected. If another link stands in for a member,
-   * its address may never be reachable from here. So that is dialled only with `evenWithStandIn`.
+   * Dials the address of each disconnected member. A member that is connected through an indirect
+   * link may never be reachable at its own address, so it is dialed only with `includeIndirect`.
    */
   #linkMembers(evenWithStandIn: boolean): void {
     this.#placement?.members.forEach(({ address, id }, index) => {
@@ -431,7 +461,8 @@ export class ClusterMap {
     const hasOpenMember = this.#nodes.some((node) => node.open && ids.has(node.name));
     for (const node of this.#nodes) {
       const id = node.nodeId ?? node.memberId;
-      // A node that has left still tells the list, so it is kept until a member is connected.
+      // A node that has left can still report the member list, so keep it until a member is
+      // connected.
       const hasLeft = id !== undefined && !ids.has(id) && (hasOpenMember || !node.open);
       const hasMoved = node.memberId !== undefined && !this.#isMemberAddress(node.endpoint);
       if (hasLeft || (hasMoved && !node.open)) this.#drop(node, LEAVE_MS);
@@ -457,11 +488,11 @@ export class ClusterMap {
   }
 
   /**
-   * Marks the nodes that are much farther away than the nearest one.
+   * Marks the nodes whose round-trip time is much longer than that of the nearest node.
    *
-   * Under load every node is slow now and then. If one slow round trip counted, keys would move to
-   * another coordinator and back. The coordinators would then lose what speeds up the next
-   * LINEARIZABLE round of a key. So the shortest of the last few round trips counts.
+   * It uses the shortest of the last few round trips, because under load every node is occasionally
+   * slow. If one slow round trip counted, keys would move to another coordinator and back, and the
+   * coordinators would lose the state that speeds up a key's next Paxos round.
    */
   #markSlowNodes(): void {
     const connected = this.#nodes.filter(({ open }) => open);

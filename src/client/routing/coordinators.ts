@@ -1,29 +1,34 @@
 import { mapShared, PARTITIONS, type Placement } from '../../core/cluster/placement.js';
 
 /**
- * For each partition, its replicas in the order in which they are asked to coordinate rounds.
+ * Returns, for each partition, the order in which the SDK tries its replicas as the coordinator of
+ * LINEARIZABLE requests (Paxos rounds). Replicas are given as member indexes.
  *
- * Rounds that one node coordinates share their messages and syncs. So partitions that have the same
- * replicas get the same order, with the least loaded replica first. In a cluster with more members
- * than replicas, a member that has its even share leaves the rest of the set to another one.
+ * Rounds with the same coordinator share messages and disk syncs. Partitions with the same replica
+ * set therefore get the same order, with the least loaded replica first. If there are more members
+ * than replicas, a member that has reached its fair share of partitions leaves the rest of the set
+ * to another.
  *
- * The result depends on the placement alone. So all clients agree, and the rounds of a key do not
- * preempt each other.
+ * The result depends only on the placement. All clients therefore pick the same coordinator for a
+ * key, and its rounds do not preempt each other.
  */
 export function coordinatorsOf(placement: Placement): Placement['preference'] {
   const { members, replicas, preference } = placement;
   const share = members.length > replicas ? PARTITIONS / members.length : Infinity;
+  // Group the partitions by replica set.
   const sets = new Map<string, number[]>();
   const names = mapShared(preference, (list) => list.toSorted((a, b) => a - b).join());
   names.forEach((name, partition) => sets.set(name, [...(sets.get(name) ?? []), partition]));
 
-  // `ahead`: what a member must expect from the partitions that have no coordinator yet.
+  // `assigned` counts the partitions that a member coordinates so far. `expected` is its share of
+  // those that have no coordinator yet.
   const loads = members.map((_, index) => ({ index, given: 0, ahead: 0 }));
   type Load = (typeof loads)[number];
   const loadsOf = (partition: number) => (preference[partition] ?? []).map((i) => loads[i] as Load);
   for (const partition of preference.keys())
     for (const load of loadsOf(partition)) load.ahead += 1 / replicas;
 
+  // Assign coordinators greedily, starting with the replica set that has the most partitions.
   const orders = [...preference];
   for (const partitions of [...sets.values()].sort((a, b) => b.length - a.length)) {
     const set = loadsOf(partitions[0] as number);

@@ -7,8 +7,8 @@ const EXPECTED = 'must be host:port, or a list of them';
 const invalid = (problem: string): KvError => invalidArgument('endpoints', problem);
 
 /**
- * Parses `host:port` texts. One text may hold several, separated by commas. Duplicates are dropped.
- * Throws INVALID_ARGUMENT.
+ * Parses the `endpoints` option of `connect` into a list of distinct `host:port` addresses. One
+ * string may contain several, separated by commas. Throws INVALID_ARGUMENT.
  */
 export function parseEndpoints(
   endpoints: string | readonly string[] | undefined,

@@ -1,11 +1,16 @@
+// Lets the SDK detect "foreign" nodes, which belong to a different cluster than the connection,
+// from the `Welcome` that each node sends in its handshake. A cluster has an id, derived from its
+// initial settings, and a random identity that distinguishes clusters created with the same
+// settings.
+
 import type { ErrorCode } from '../../core/errors.js';
 import type { Welcome } from '../../io/messages/link.js';
 import type { NodeState } from './node-state.js';
 
 /**
- * Why a connection must not use the node that sent `welcome`; undefined if it may. `known` and
- * `identity` describe the connection's cluster. A node without an identity may be a member that has
- * lost its disk, or part of a new cluster, so it is not used until it has one.
+ * Returns why the connection must not use the node that sent `welcome`, or undefined if it may.
+ * `known` and `identity` describe the connection's cluster. A node without an identity may be a
+ * member that lost its disk, or part of a new cluster, so it is not used until it has one.
  */
 export function foreignness(
   welcome: Welcome,
@@ -33,9 +38,12 @@ export function foreignness(
 }
 
 /**
- * The greeting of the cluster that has taken over the endpoints, if one has. Most of them must
- * answer as that cluster, and it must list the others as its members. No node of the old cluster
- * may be left: each one is foreign now, or has failed an attempt to connect since.
+ * Returns the `Welcome` of a cluster that has replaced the old one at the user's endpoints, if any.
+ * All of the following must hold:
+ *
+ * - Every known node is now foreign or has failed a connection attempt.
+ * - A majority of the endpoints respond as the new cluster.
+ * - The new cluster lists the remaining endpoints as its members.
  */
 export function replacementAt(
   endpoints: readonly string[],

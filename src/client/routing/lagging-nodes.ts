@@ -1,3 +1,7 @@
+// The SDK's detector for slow or frozen nodes. When a node stops responding, it and some other
+// nodes are sent the same probes: a read and a ping. If the node is clearly slower, it is marked as
+// lagging, and requests avoid it until it recovers.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import type { Limits } from '../../core/limits.js';
@@ -22,14 +26,18 @@ import type { RouteRequest } from './route-cost.js';
 
 const PROBE_OPTIONS: CallOptions = { ...PLAIN, level: 'QUORUM', probe: true };
 
-/** The probe for a local request stays in its zone, so that it works while other zones are cut off. */
+/**
+ * Returns the options for a probe read. The probe for a zone-local request stays in that zone, so
+ * that it works while other zones are unreachable.
+ */
 export function probeOptionsFor({ level = 'QUORUM', zone }: RouteRequest['options']): CallOptions {
   return isLocal(level) ? { ...PROBE_OPTIONS, level, zone } : PROBE_OPTIONS;
 }
 
-/** Resolves with whether the node has answered. */
+/** Resolves with whether the node responded. */
 type Probe = (node: NodeState) => Promise<boolean>;
 
+/** The result of a long poll that was abandoned because its node lags. */
 const LEFT: NodeFailure = {
   kind: 'failure',
   code: 'UNAVAILABLE',
@@ -48,13 +56,13 @@ interface Surroundings {
 }
 
 /**
- * Finds out whether a silent node lags behind the others, and when it is well again.
+ * Determines whether an unresponsive node lags behind the others, and when it has recovered.
  *
- * Every verdict compares two nodes. A time limit alone would condemn all of them when the cluster,
- * the network or this process is slow.
+ * Every decision compares nodes with each other. A fixed timeout would mark all of them when the
+ * cluster, the network or this process is slow.
  */
 export class LaggingNodes {
-  /** For each node that holds calls open: what each of them does when the node lags. */
+  /** For each node with long polls in flight, the callbacks that abandon them if the node lags. */
   readonly #held = new Map<NodeState, Set<() => void>>();
   #isLookingForOther = false;
   #dials = 0;
@@ -62,8 +70,8 @@ export class LaggingNodes {
   constructor(private readonly connection: Surroundings) {}
 
   /**
-   * Probes `node`, and avoids it for as long as it lags by `leastMs` or more. `key` is one that the
-   * caller may use.
+   * Probes `node`, and marks it as lagging for as long as it is slower than another node by
+   * `minLagMs` or more. `key` must be one that the caller is allowed to access.
    */
   suspect(
     node: NodeState,
@@ -75,8 +83,9 @@ export class LaggingNodes {
     const mayProbe = connection.nowMs() - node.probedAtMs >= SILENCE_MS.plain;
     const mayLook = this.#mayLook;
     if (!mayProbe && !mayLook) return;
-    // The next key is most likely absent, so cheap to read. But a node refuses too long a key
-    // without asking its peers, and would seem well. The same goes for the key after a reserved one.
+    // Probe the key's successor, which is probably absent and so cheap to read. Use the key itself
+    // if it is reserved or at the size limit: a node would reject its successor without contacting
+    // its peers, and would appear healthy.
     const mayReadNext = key.length < connection.limits.maxKeyBytes && !isReserved(key);
     const probed = mayReadNext ? keyAfter(key) : key;
     const readKey: Probe = (one) => read(one, probed, options, connection.nowMs());
@@ -84,12 +93,18 @@ export class LaggingNodes {
     if (mayLook) void this.#lookUnless(this.#isServed(node, readKey));
   }
 
-  /** For a caller that none of the connected nodes can serve. See `ClusterMap.dialAgain`. */
+  /**
+   * Redials endpoints such as load balancers to reach another node. Called when no connected node
+   * can serve a request.
+   */
   lookForOther(): void {
     if (this.#mayLook) void this.#lookUnless(false);
   }
 
-  /** Whether `node` has answered a ping that was sent after `sinceMs`. If none was, sends one. */
+  /**
+   * Returns whether `node` has responded to a ping sent after `sinceMs`. Sends one if none was sent
+   * since then.
+   */
   answersPings(node: NodeState, sinceMs: number): boolean {
     if (node.pingedAtMs <= sinceMs) {
       const nowMs = (node.pingedAtMs = this.connection.nowMs());
@@ -99,8 +114,9 @@ export class LaggingNodes {
   }
 
   /**
-   * Makes a call that the node holds open on purpose, so that its silence says nothing. Pings show
-   * whether the node is there. If it lags and `mayLeave` agrees, the call fails with UNAVAILABLE.
+   * Runs a long poll: a call that the node keeps open on purpose, so that a missing response is no
+   * sign of failure. The node is pinged instead. If it lags and `mayAbandon` returns true, the call
+   * fails with UNAVAILABLE.
    */
   async hold<T>(
     node: NodeState,
@@ -129,7 +145,9 @@ export class LaggingNodes {
     }
   }
 
-  /** Resolves with undefined if `answer` has not come at `untilMs`. */
+  /**
+   * Resolves with the result of `promise`, or with undefined if it is still pending at `untilMs`.
+   */
   until<T>(untilMs: number, answer: Promise<T>): Promise<T | undefined> {
     const { connection } = this;
     return new Promise((resolve, reject) => {
@@ -155,7 +173,10 @@ export class LaggingNodes {
     return !this.#isLookingForOther && this.connection.map.waysIn.length > 0;
   }
 
-  /** Behind a balancer there may be no other node to compare with or to ask, until one is dialled. */
+  /**
+   * Redials indirect endpoints unless `isServed`, and then backs off. Behind a load balancer, there
+   * may be no other node to compare with or fail over to until one is dialed.
+   */
   async #lookUnless(isServed: boolean | Promise<boolean>): Promise<void> {
     const { connection } = this;
     this.#isLookingForOther = true;
@@ -165,7 +186,10 @@ export class LaggingNodes {
     this.#isLookingForOther = false;
   }
 
-  /** Whether any connected node serves a read in the time that is usual for `node`. */
+  /**
+   * Returns whether any connected node serves a read within the time that is normal for `node`. A
+   * timeout is excused while the node's link is transferring a large message.
+   */
   async #isServed(node: NodeState, readKey: Probe): Promise<boolean> {
     const { connection } = this;
     const reads = connection.map.nodes.filter(({ open }) => open).map(readKey);
@@ -174,7 +198,10 @@ export class LaggingNodes {
     return isServed ?? node.link.isTransferring === true;
   }
 
-  /** A read needs the node's peers. A ping tells more if no node finds a majority for the key. */
+  /**
+   * Probes `node` until it no longer lags. A read also tests the node's connections to its peers,
+   * and a ping still works when no node can reach a quorum for the key.
+   */
   async #probeUntilWell(node: NodeState, readKey: Probe, leastMs: number): Promise<void> {
     const { connection } = this;
     node.probedAtMs = Infinity;
@@ -184,14 +211,17 @@ export class LaggingNodes {
       node.lagging = true;
       for (const leave of this.#held.get(node) ?? []) leave();
       await connection.pause(backoffMs(PROBE_BACKOFF, probes, 1), connection.leaving);
-      // The last requests of a connection that closes still go around it.
+      // Leave the node marked, so that the last requests of a closing connection still avoid it.
       if (connection.leaving.aborted) return;
     }
     node.lagging = false;
     node.probedAtMs = connection.nowMs();
   }
 
-  /** Whether another node answers a probe in less than half of the time that `node` takes. */
+  /**
+   * Returns whether another node responds to the probe in less than half the time that `node`
+   * takes, and at least `minLagMs` sooner.
+   */
   async #lags(node: NodeState, probe: Probe, leastMs: number): Promise<boolean> {
     const { connection } = this;
     const sentAtMs = connection.nowMs();
@@ -207,7 +237,8 @@ export class LaggingNodes {
     if (!(await anyOf([own, ...others.map(probe)]))) return false;
     const nowMs = connection.nowMs();
     if (await this.until(nowMs + Math.max(nowMs - sentAtMs, leastMs), own)) return false;
-    // The probe of a busy node waits behind other calls.
+    // The probe of a busy node queues behind other calls, so do not mark a node that is making
+    // progress.
     const { plain, page, linear, commit } = node.times;
     const hasAnswered = [plain, page, linear, commit].some(
       ({ answeredMs }) => answeredMs > sentAtMs,
@@ -216,7 +247,7 @@ export class LaggingNodes {
   }
 }
 
-/** Resolves with true as soon as one of the promises does. */
+/** Resolves with true as soon as any of the promises does, and otherwise with false. */
 function anyOf(all: readonly Promise<boolean>[]): Promise<boolean> {
   return new Promise((resolve) => {
     for (const one of all) void one.then((isTrue) => isTrue && resolve(true));
@@ -228,7 +259,10 @@ async function ping({ link }: NodeState): Promise<boolean> {
   return (await link.ping(PROBE_BACKOFF.maxMs)).kind === 'pong';
 }
 
-/** A refusal is no answer: a node refuses at once, without asking its peers. */
+/**
+ * Sends a probe read, and resolves with whether it succeeded. An error does not count, because a
+ * node can reject a read without contacting its peers.
+ */
 function read(
   node: NodeState,
   key: Uint8Array,

@@ -10,37 +10,47 @@ import type { CallClass } from './call-class.js';
 export interface LinkFailure {
   readonly code: ErrorCode;
   readonly message: string;
-  /** Whether the link is given up for good. */
+  /** Whether the failure is permanent, so that the link does not reconnect. */
   readonly fatal: boolean;
 }
 
-/** What this connection knows of one node. Plain fields, because every request reads them. */
+/**
+ * What an SDK connection knows about one node: the state of its link, its latency and its health.
+ * Routing reads this for every request, so it uses plain fields. Times are on the monotonic clock.
+ */
 export class NodeState {
-  /** Set right after the constructor. No link reports anything before that. */
+  /**
+   * The channel to the node. It is set right after construction, before it can report any event.
+   */
   link!: Link;
-  /** The id of the node, also while its link is down. Until its first greeting: the endpoint. */
+  /** The node's id, even while its link is down. Before the first handshake, it is the endpoint. */
   name: string;
-  /** The id of the node behind the link; undefined until it has greeted. */
+  /** The id of the node behind the link. Undefined until the first handshake. */
   nodeId: string | undefined;
-  /** Whether this is the node's own address, and not only a way in, such as a balancer. */
+  /** Whether the endpoint is the node's own address, as opposed to a load balancer, for example. */
   isDirect = false;
   zone = '';
   open = false;
+  /** Whether the node reports that its clock is wrong. It then coordinates no writes. */
   quarantined = false;
-  /** Whether another node was clearly quicker in its last probe (`lagging-nodes.ts`). */
+  /** Whether another node responded clearly faster in the last probe. See `LaggingNodes`. */
   lagging = false;
   /** When its last probe ended; Infinity while it is being probed. */
   probedAtMs = -Infinity;
-  /** When the last probe was sent that it has answered. */
+  /** The send time of the last probe that the node responded to. */
   answeredProbeAtMs = -Infinity;
-  /** Since when it has been sent the reads of probes and has served none; Infinity if it has. */
+  /**
+   * The send time of the first probe read since the last successful one, or Infinity if there is
+   * none.
+   */
   unservedSinceMs = Infinity;
-  /** When the last ping was sent that it has answered. */
+  /** The send time of the last ping that the node responded to. */
   answeredPingAtMs = 0;
-  /** When the node was last pinged because calls wait for it. */
+  /** When the node was last pinged because calls were waiting for it. */
   pingedAtMs = -Infinity;
-  /** When its link was last seen to move a large frame. */
+  /** When its link was last seen transferring a large message. */
   transferredAtMs = -Infinity;
+  /** Recent response times for each category of request. */
   readonly times: Readonly<Record<CallClass, AnswerTimes>> = {
     one: new AnswerTimes(),
     plain: new AnswerTimes(),
@@ -52,19 +62,23 @@ export class NodeState {
   slow = false;
   /** The last round trip; undefined until one was measured. */
   roundTripMs: number | undefined;
-  /** The shortest of the last few; 0 until one was measured. */
+  /** The shortest of the last few round trips, or 0 until one was measured. */
   distanceMs = 0;
   /**
-   * For `write-batching.ts`: the last turn in which the node got writes, their bytes in that turn,
-   * and the bytes of all turns.
+   * State for `WriteBatching`: the last event loop turn in which the node was sent writes, the
+   * bytes of those writes, and the total bytes of all turns.
    */
   batchedTurn = 0;
   turnBytes = 0;
   batchedBytes = 0;
+  /** Measurements of the node's clock offset. */
   readonly offsets = new OffsetSamples();
   /** Why the link is not open; undefined until it was tried. */
   failure: LinkFailure | undefined;
-  /** The greeting of the node, while it is refused as no member of this connection's cluster. */
+  /**
+   * The node's handshake message, while the node is rejected for not belonging to this connection's
+   * cluster.
+   */
   foreign: Welcome | undefined;
   /** Whether an attempt to connect has failed. A link that merely broke does not count. */
   isUnreachable = false;
@@ -105,13 +119,16 @@ export class NodeState {
     this.foreign = undefined;
   }
 
-  /** The link stays open but unused, so that it notices when another node takes the address. */
+  /**
+   * Marks the node as not belonging to this cluster. Its link stays open but unused, to detect when
+   * a different node takes over the address.
+   */
   refused(welcome: Welcome, code: ErrorCode, message: string): void {
     this.closed({ code, message, fatal: false });
     this.foreign = welcome;
   }
 
-  /** Whether the node was refused, and has not named the identity of its cluster. */
+  /** Whether the node was rejected, and has not yet reported its cluster's identity. */
   get isUnidentified(): boolean {
     return this.foreign !== undefined && !this.foreign.clusterIdentity;
   }
@@ -122,7 +139,9 @@ export class NodeState {
     this.distanceMs = Math.min(...this.#roundTripsMs);
   }
 
-  /** The node could not serve a request. Other nodes are then preferred for a while. */
+  /**
+   * Records that the node could not serve a request. Other nodes are then preferred for a while.
+   */
   failed(nowMs: number): void {
     this.#avoidUntilMs = nowMs + LONG_SILENCE_MS;
   }

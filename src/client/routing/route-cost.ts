@@ -1,33 +1,46 @@
+// Scores how suitable a node is for a request. The SDK sends each request to the connected node
+// with the lowest cost.
+
 import type { ErrorCode } from '../../core/errors.js';
 import type { CallKind, CallOptions } from '../../io/messages/link.js';
 import { isOpen, type PastAttempt } from '../requests/attempts.js';
 import type { NodeState } from './node-state.js';
 
-/** The cost of each reason to avoid a node. Each one outweighs all those before it together. */
+/** The cost of each reason to avoid a node. Each one outweighs all the previous ones combined. */
 const SLOW = 1;
 const OTHER_ZONE = 2;
+/** Added by `ClusterMap.route` for a node that is not a replica of the key. */
 export const NO_REPLICA = 4;
 const WRONG_CLOCK = 8;
 const AVOIDED = 16;
 const TRIED = 32;
 
-/** REFUSED means that newer requests have pushed this one out of the key's deduplication table. */
+/**
+ * Errors that indicate contention on the key. REFUSED means that newer requests evicted this one
+ * from the key's deduplication table.
+ */
 const KEY_IS_BUSY: ReadonlySet<ErrorCode> = new Set(['OVERLOADED', 'TIMED_OUT', 'REFUSED']);
 
-/** What routing needs to know of a request. */
+/** The properties of a request that routing uses. */
 export interface RouteRequest {
   readonly kind: CallKind;
   readonly options: Pick<CallOptions, 'zone'> & Partial<Pick<CallOptions, 'level'>>;
   readonly keyHash: number;
-  /** Size of a write that may go wherever other writes go, in bytes; else 0. */
+  /** The size in bytes of a write that may be batched with others to the same node. Otherwise 0. */
   readonly batchedBytes: number;
-  /** Whether the request goes to the preferred coordinator of its replicas (`coordinators.ts`). */
+  /**
+   * Whether the request should go to the coordinator that all clients prefer for its key, as most
+   * LINEARIZABLE requests do.
+   */
   readonly sharesCoordinator: boolean;
-  /** The nodes of earlier attempts, one entry for each attempt. */
+  /** The request's earlier attempts, each with its node. */
   readonly tried: readonly PastAttempt[];
 }
 
-/** Infinity if the node has the request already, and may still answer. */
+/**
+ * Returns the cost of sending `request` to `node`. It is Infinity if an earlier attempt is still in
+ * flight there.
+ */
 export function costOf(node: NodeState, request: RouteRequest, nowMs: number): number {
   let cost = 0;
   if (node.slow) cost += SLOW;
@@ -36,7 +49,8 @@ export function costOf(node: NodeState, request: RouteRequest, nowMs: number): n
   if (node.quarantined && request.kind !== 'get') cost += WRONG_CLOCK;
   if (node.isAvoided(nowMs)) cost += AVOIDED;
   for (const attempt of request.tried) {
-    // A busy key is no less busy elsewhere, and two coordinators would preempt each other's rounds.
+    // Keep the same coordinator for a contended key. The key is just as busy elsewhere, and two
+    // coordinators would preempt each other's Paxos rounds.
     const wasBusy = attempt.code !== undefined && KEY_IS_BUSY.has(attempt.code);
     if (request.sharesCoordinator && wasBusy) continue;
     if (attempt.node === node) cost += isOpen(attempt) ? Infinity : TRIED;

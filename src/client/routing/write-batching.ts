@@ -4,17 +4,19 @@ import type { Timers } from '../../io/ports/timers.js';
 import type { NodeState } from './node-state.js';
 
 /**
- * Chooses the node for writes that are made in the same turn of the event loop.
+ * Helps the SDK route the writes that are made in one event loop turn to the same node.
  *
- * A message, a wakeup and a group commit cost about the same for one write as for many, and any node
- * may coordinate a write. So the writes of a turn go to one node, up to a full message, and from
- * there together to the replicas. A turn starts with the replica that has had the fewest bytes.
+ * A message, a wakeup and a group commit cost about the same for one write as for many, and any
+ * node can coordinate a write. The writes of a turn therefore go to one node until its message is
+ * full, and that node sends them to the replicas together. To balance the load, each turn starts
+ * with the replica that has received the fewest bytes.
  */
 export class WriteBatching {
   #turn = 1;
   #ending = false;
+  /** The node that was sent the most recent write. */
   #latest: NodeState | undefined;
-  /** The bytes that the busiest node has had so far. */
+  /** The total bytes sent to the busiest node so far. */
   #mostBytes = 0;
 
   constructor(private readonly timers: Timers) {}
@@ -25,20 +27,25 @@ export class WriteBatching {
   }
 
   /**
-   * The node whose message a write of this size may join, even if it is no replica of the key. Such
-   * a node must send one more copy, which is cheaper than more messages only for a small write.
+   * Returns the node whose current batch a write of this size may join, even if that node is not a
+   * replica of the key. A non-replica must send one extra copy, which is cheaper than an extra
+   * message only for a small write.
    */
   joinable(bytes: number): NodeState | undefined {
     const node = this.#latest;
     return bytes > 0 && bytes <= SMALL_BYTES && node && this.#rank(node) < 0 ? node : undefined;
   }
 
-  /** Notes that a write of this size is sent to `node`, so that others of this turn follow it. */
+  /**
+   * Records that a write of this size is sent to `node`, so that later writes in this turn follow
+   * it.
+   */
   add(node: NodeState, bytes: number): void {
     if (node.batchedTurn !== this.#turn) {
       node.batchedTurn = this.#turn;
       node.turnBytes = 0;
-      // A node that was away must not get all the writes until it has caught up.
+      // Limit how far a node can be behind, or one that was down would get all writes until it
+      // caught up.
       node.batchedBytes = Math.max(node.batchedBytes, this.#mostBytes - FRAME_CUT_BYTES);
     }
     this.#latest = node;
@@ -50,7 +57,10 @@ export class WriteBatching {
     this.timers.turn(this.#end);
   }
 
-  /** Nodes that already get writes of this turn come first, as long as their message has room. */
+  /**
+   * Lower is better: -1 for a node whose batch in this turn is not full yet, and otherwise the
+   * node's total bytes.
+   */
   #rank(node: NodeState): number {
     const hasRoom = node.batchedTurn === this.#turn && node.turnBytes < FRAME_CUT_BYTES;
     return hasRoom ? -1 : node.batchedBytes;

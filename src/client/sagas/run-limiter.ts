@@ -1,3 +1,6 @@
+// Admission control for sagas. A run (one execution of a saga) must acquire a permit before this
+// process starts or resumes it.
+
 import { KvError } from '../../core/errors.js';
 import { overloaded } from '../../core/load/wait-queue.js';
 import { Permit, Window } from '../../core/load/window.js';
@@ -5,17 +8,26 @@ import type { Connection } from '../connection.js';
 import { SAGA_HOLD_MS, SAGA_RUNS } from '../tuning.js';
 
 export interface RunPermit {
-  /** Calls `wait`, which does not burden the cluster. If that takes long, another run may begin. */
+  /**
+   * Calls `wait`, which puts no load on the cluster. If it takes long, the permit is released until
+   * it ends, so that another run can start.
+   */
   releaseWhile<T>(wait: () => T): Promise<Awaited<T>>;
   release(): void;
 }
 
-/** Bounds how many runs of a saga are worked on at once. A run that has begun is never refused. */
+/**
+ * Limits how many runs of a saga are active at once. A run that has already started is never
+ * rejected.
+ */
 export class RunLimiter {
   readonly #window: Window;
   #releasedMs = -Infinity;
 
-  /** With a `concurrency`, every run counts until it ends. */
+  /**
+   * If the application sets `concurrency`, a run keeps its permit until it ends, even during
+   * `releaseWhile`.
+   */
   constructor(
     private readonly connection: Connection,
     private readonly concurrency: number | undefined,
@@ -24,8 +36,8 @@ export class RunLimiter {
   }
 
   /**
-   * Rejects with OVERLOADED under overload or if no run makes room for `timeoutMs`, and with
-   * CANCELLED if the signal fires first.
+   * Waits for a permit. Rejects with OVERLOADED under overload or if no permit is released for
+   * `timeoutMs`, and with CANCELLED if the signal fires first.
    */
   async take(timeoutMs: number, signal: AbortSignal): Promise<RunPermit> {
     const { connection } = this;
@@ -39,7 +51,8 @@ export class RunLimiter {
       this.#window.leave(permit, connection.nowMs());
       throw this.#refusal(signal);
     }
-    // The timeout is for the wait only, so a run that outlasts it was served too.
+    // The timeout applies only to the wait, so a run that outlasts it still counts as served
+    // (`true`).
     const release = () => this.#window.leave(permit, (this.#releasedMs = connection.nowMs()), true);
     const releaseWhile = async <T>(wait: () => T): Promise<Awaited<T>> => {
       if (this.concurrency !== undefined) return await wait();
@@ -48,6 +61,7 @@ export class RunLimiter {
         return await wait();
       } finally {
         cancel();
+        // If the timer released the permit, take it back without queuing.
         if (permit.state === 'outside') this.#window.admit(permit, connection.nowMs());
       }
     };

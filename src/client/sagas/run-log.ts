@@ -1,3 +1,6 @@
+// The storage format of a saga run, which is one execution of a saga. A run has two keys: a log
+// that records its progress, and, until it finishes, a lease that names the process working on it.
+
 import { KvError } from '../../core/errors.js';
 import { jsonCodec, objectIn } from '../codec.js';
 import type { Entry } from '../options.js';
@@ -8,23 +11,33 @@ import type { SagaResult, SagaStatus } from './saga-types.js';
 export interface RunLog {
   readonly input: unknown;
   readonly startedAtMs: number;
-  /** Counts the changes of the log, so that none is made twice. */
+  /** Incremented by each change to the log, so that a retried commit is not applied twice. */
   readonly revision: number;
-  /** The steps that are done and not undone, in order; last the failed one, if it is to be undone. */
+  /**
+   * The completed steps that have not been undone, in order. The failed step comes last if it must
+   * be undone too.
+   */
   readonly done: readonly { readonly name: string; readonly result?: unknown }[];
-  /** Set once a step has failed for good. From then on the run is being undone. */
+  /** Set once a step has failed permanently. From then on, the run is being undone. */
   readonly failed?: { readonly step: string; readonly error: string };
-  /** How often the present step or undo has failed, and its last message. */
+  /** How many times the current step or undo has failed. `error` is its last error message. */
   readonly failures: number;
   readonly error?: string | undefined;
+  /** Whether the run has finished, with all steps either completed or undone. */
   readonly isOver: boolean;
 }
 
-/** The record `saga/NAME/open/ID`. It begins as a lock does, so replicas tell its age. */
+/**
+ * The record `saga/NAME/open/ID`. It starts with the same fields as a lock, so replicas report how
+ * long it has been unchanged.
+ */
 export interface RunLease {
   readonly holder: string;
   readonly ttlMs: number;
-  /** The identity of the cluster; empty if unknown. A restored copy must not repeat the steps. */
+  /**
+   * The identity of the cluster, or empty if unknown. It keeps a cluster restored from a backup
+   * from repeating the steps.
+   */
   readonly cluster: string;
 }
 
@@ -33,8 +46,9 @@ export function toBytes(record: RunLog | RunLease): Uint8Array {
 }
 
 /**
- * The lease of a run whose log is unreadable. `resume` of every release takes it for one of another
- * cluster and leaves it alone, while `run` continues it once the log is repaired.
+ * The lease that marks a run whose log is unreadable. In every release, `resume` treats it as
+ * belonging to another cluster and skips it, while `run` continues the run once the log is
+ * repaired.
  */
 export const SET_ASIDE: RunLease = { holder: '', ttlMs: 0, cluster: 'set aside' };
 
@@ -70,6 +84,10 @@ export class UnreadableRun extends KvError {
   }
 }
 
+/**
+ * Builds the result of `saga.status`. A run is abandoned if its lease has not been renewed within
+ * its TTL.
+ */
 export function statusOf<I>(
   log: RunLog,
   lease: Entry<Uint8Array> | undefined,
@@ -85,12 +103,14 @@ export function statusOf<I>(
   return { state, input: input as I, startedAtMs, done, results, failed, failures, error };
 }
 
+/** Returns the results of the completed steps, by step name. */
 export function resultsOf({ done, failed }: RunLog): Record<string, unknown> {
   return Object.fromEntries(
     done.filter(({ name }) => name !== failed?.step).map(({ name, result }) => [name, result]),
   );
 }
 
+/** Builds the result of a finished run. */
 export function endOf(log: RunLog): SagaResult {
   return log.failed
     ? { state: 'undone', ...log.failed }

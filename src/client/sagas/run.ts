@@ -1,3 +1,7 @@
+// Executes a run, which is one execution of a saga: performs its steps in order, or undoes them in
+// reverse order after a permanent failure. A run is stored as two keys: a log of its progress, and
+// a lease that names the process working on it.
+
 import { invalidArgument, KvError } from '../../core/errors.js';
 import {
   MAX_TRANSACTION_KEYS,
@@ -29,23 +33,24 @@ import {
 import { SagaAbort, type SagaStep } from './saga-types.js';
 import { StepChanges } from './step-changes.js';
 
-/** The transaction of a step also changes the log and the lease of its run. */
+/** A step's transaction also writes the run's log and lease. */
 const MAX_STEP_KEYS = MAX_TRANSACTION_KEYS - 2;
-/** The pause after a failure doubles from the first to the second. */
+/** The bounds of the exponential backoff after a failed step. */
 const [FIRST_PAUSE_MS, LONGEST_PAUSE_MS] = [200, 60_000];
 const MAX_ERROR_CHARACTERS = 1_000;
-/** The log has the results of all steps, and must fit one value. */
+/** The log contains the results of all steps, and must fit in one value. */
 const MAX_RESULT_BYTES = 32_768;
+/** Read options that also ask the replicas how long the record has been unchanged. */
 const WITH_AGE = { consistency: 'LINEARIZABLE', lockAge: true } as const;
 
-/** A saga as one process has defined it. */
+/** A saga's steps, options and storage, as defined in this process. */
 export interface Definition<I, V> {
   readonly name: string;
   readonly steps: readonly SagaStep<I, V>[];
   readonly retries: number;
   readonly leaseMs: number;
   readonly keepMs: number;
-  /** Never throws. */
+  /** Passes an error to the application's `onError`. Never throws. */
   readonly report: (error: unknown) => void;
   readonly kv: Transactor<V>;
   readonly logs: Kv<Uint8Array>;
@@ -54,16 +59,20 @@ export interface Definition<I, V> {
 }
 
 /**
- * One process's work on one run. The changes of a step commit together with the log, and only while
- * the lease names this process. So they take effect once, even if the run was taken over too early.
+ * One process's work on one run. A step's changes commit together with the log, and only while the
+ * lease names this process. They therefore take effect exactly once, even if another process takes
+ * over the run prematurely.
  */
 export class Run<I, V> {
   readonly #logKey: Uint8Array;
   readonly #leaseKey: Uint8Array;
   readonly #holder: string;
-  /** The lease while this process has it. */
+  /** The encoded value that the lease has while this process holds it. */
   readonly #lease: Uint8Array;
-  /** When `begin` created the run, by the clock that counts sleep. `advance` clears it. */
+  /**
+   * When `begin` created the run, by the clock that keeps running during system sleep. `advance`
+   * clears it.
+   */
   #createdAtMs: number | undefined;
 
   constructor(
@@ -78,7 +87,7 @@ export class Run<I, V> {
     this.#lease = toBytes({ holder: this.#holder, ttlMs: leaseMs, cluster });
   }
 
-  /** Undefined if there is no such run. */
+  /** Reads the log. Returns undefined if the run does not exist. */
   async readLog(): Promise<RunLog | undefined> {
     return this.#parseLogOrThrow(
       await this.saga.logs.get(this.id, { consistency: 'LINEARIZABLE' }),
@@ -100,13 +109,18 @@ export class Run<I, V> {
     if (version !== undefined) this.#createdAtMs = beganMs;
   }
 
-  /** Works on the run. Resolves with the log as it was last seen; undefined if another process has it. */
+  /**
+   * Acquires the lease and executes steps until the run finishes, the lease is lost or `signal`
+   * fires. Resolves with the last seen log, or undefined if the lease was not acquired.
+   */
   async advance(signal: AbortSignal, permit: RunPermit): Promise<RunLog | undefined> {
     const { connection } = this.saga;
     const takenAtMs = this.#createdAtMs ?? connection.sleepClock.nowMs();
     const isHeld = this.#createdAtMs !== undefined || (await this.#take());
     this.#createdAtMs = undefined;
     if (!isHeld || signal.aborted) return undefined;
+    // Aborted when this process stops working on the run, for example because it has lost the
+    // lease.
     const holding = guardedController();
     abortWith(signal, holding);
     void this.#renew(holding, takenAtMs);
@@ -133,7 +147,10 @@ export class Run<I, V> {
     return this.saga.leases.cas(this.id, { expect: { value: this.#lease } }, next);
   }
 
-  /** Replicas measure the silence of the holder, so no wall clock decides this. */
+  /**
+   * Acquires the lease unless another process holds it. The replicas measure how long the lease has
+   * gone unrenewed, so its expiry does not depend on wall clocks.
+   */
   async #take(): Promise<boolean> {
     const { leases, report } = this.saga;
     const found = await leases.getEntry(this.id, WITH_AGE);
@@ -149,7 +166,10 @@ export class Run<I, V> {
     return (await leases.cas(this.id, { expect: { version: found.version } }, this.#lease)).swapped;
   }
 
-  /** A run without a lease has ended, unless somebody has deleted the lease by hand. */
+  /**
+   * Creates a missing lease if the run is unfinished. That happens only if someone has deleted the
+   * lease manually.
+   */
   async #takeWithoutLease(): Promise<boolean> {
     const writesOn = ([log, lease]: Held): (PartWrite | undefined)[] =>
       !lease && parseRunLog(log?.value)?.isOver === false
@@ -161,8 +181,9 @@ export class Run<I, V> {
   }
 
   /**
-   * A renewal would abort a commit that is in flight, since both write the lease. So they exclude
-   * each other under the name of the holder, and a commit renews the lease itself.
+   * Renews the lease until `ownership` is aborted. A renewal would abort a commit in flight,
+   * because both write the lease. They therefore take a local lock that is named after the holder,
+   * and a commit renews the lease itself.
    */
   async #renew(holding: AbortController, takenAtMs: number): Promise<void> {
     const { kv, connection, leaseMs, report } = this.saga;
@@ -185,6 +206,7 @@ export class Run<I, V> {
     });
     for (let sentMs = takenAtMs; ;) {
       const tookMs = sleepClock.nowMs() - sentMs;
+      // Renew every 30% of the lease duration, but pause for at least 5% after a slow renewal.
       await connection.pause(Math.max(0.3 * leaseMs - tookMs, 0.05 * leaseMs), holding.signal);
       if (holding.signal.aborted) return stopGuard();
       sentMs = sleepClock.nowMs();
@@ -192,12 +214,12 @@ export class Run<I, V> {
     }
   }
 
-  /** Tries the next step or undo once, and logs what came of it. */
+  /** Tries the next step or undo once, and records the outcome in the log. */
   async #step(log: RunLog, holding: AbortController, permit: RunPermit): Promise<RunLog> {
     const { kv, steps, retries, report } = this.saga;
     const { done, failed } = log;
     const { name } = (failed ? done.at(-1) : this.#nextStep(log)) ?? {};
-    // The program may have fewer steps than when the run began.
+    // The saga's definition may have fewer steps than when the run started.
     if (name === undefined) return this.#commit(log, {}, holding);
     const tx = new StepChanges(kv);
     const { signal } = holding;
@@ -234,7 +256,10 @@ export class Run<I, V> {
     }
   }
 
-  /** The step has had its effect. If its result made it fail, it would never be undone. */
+  /**
+   * Builds the log entry of a completed step. A result that cannot be stored is omitted: the step
+   * has taken effect, and would never be undone if its result made it fail.
+   */
   #doneWith(name: string, result: unknown): RunLog['done'][number] {
     try {
       const { length } = encodeJson({ result }, false);
@@ -251,7 +276,11 @@ export class Run<I, V> {
     return this.saga.steps.find((step) => done.every(({ name }) => name !== step.name));
   }
 
-  /** Outlasts failures of the cluster. After an unknown outcome, the revision tells what happened. */
+  /**
+   * Commits a change to the log together with the step's writes, and returns the resulting log.
+   * Retries after transient failures. After an unknown outcome, the log's revision shows whether
+   * the commit took effect.
+   */
   async #commit(
     log: RunLog,
     change: Partial<RunLog>,
@@ -263,7 +292,8 @@ export class Run<I, V> {
     next.isOver = next.failed ? next.done.length === 0 : this.#nextStep(next) === undefined;
     const value = toBytes(next);
     const { keys, inserts } = tx.close();
-    // Checked by value and not read before: each renewal changes its version.
+    // The lease is checked by value, without reading it first, because each renewal changes its
+    // version.
     const lease: Part = {
       key: this.#leaseKey,
       expect: encodeExpectation({ kind: 'value', value: this.#lease }),

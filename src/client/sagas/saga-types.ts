@@ -1,3 +1,6 @@
+// The public types of `kv.saga`. A saga is a sequence of steps that are eventually either all
+// completed or all undone. A run is one execution of a saga.
+
 import { recognizeInAllCopies } from '../../core/realms.js';
 import type { Key } from '../options.js';
 import type { KvOf, Lifetime, TransactionWrites } from '../transactions/transaction-types.js';

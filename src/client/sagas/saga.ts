@@ -1,3 +1,7 @@
+// Implements `kv.saga` (Garcia-Molina and Salem, 1987): a sequence of steps that are either all
+// completed or all undone. Each execution, called a run, stores a log of its progress and a lease
+// that names the process working on it. `resume` takes over runs whose lease has expired.
+
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { MAX_TTL_MS } from '../../core/limits.js';
 import { bytesCodec, encodeText } from '../codec.js';
@@ -17,12 +21,18 @@ import { copyOfJson } from '../requests/entry.js';
 import { checkOptions, KNOWN, reportExtra, reportUnknown } from '../requests/known-options.js';
 
 const DAY_MS = 86_400_000;
-/** This many runs are taken over at a time, also if they release their permits. */
+/**
+ * The maximum number of runs that one `resume` works on at once, including those that have released
+ * their permits.
+ */
 const MAX_RESUMED = 1_024;
 const IDENTITY_PAUSES_MS = [20, 100, 500];
 const GOES_ON = 'The run may still be open. Call run again with its id, or leave it to resume().';
 
-/** A saga (Garcia-Molina and Salem 1987) whose log is in the store. `plain` has the keys of `kv`. */
+/**
+ * Validates the definition and creates the saga. `kv` and `plain` cover the same keys: `kv` runs
+ * transactions, and `plain` makes ordinary requests.
+ */
 export function sagaOn<I, V>(
   kv: Transactor<V>,
   plain: Kv<V>,
@@ -98,6 +108,10 @@ function warnIfUnreadable(error: unknown): void {
   if (error instanceof UnreadableRun) process.emitWarning(`${error.message} ${error.advice}`);
 }
 
+/**
+ * Creates the run if necessary, and then executes it, or waits while another process does, until it
+ * finishes.
+ */
 async function runToEnd<I, V>(
   saga: Definition<I, V>,
   id: string,
@@ -134,6 +148,7 @@ async function runToEnd<I, V>(
   );
 }
 
+/** Periodically scans the leases and takes over abandoned runs, until `signal` fires. */
 async function resumeAll<I, V>(
   saga: Definition<I, V>,
   limiter: RunLimiter,
@@ -149,8 +164,10 @@ async function resumeAll<I, V>(
     for await (const { key, value, version } of leases.scan({ gte: '\0', signal })) {
       const id = Buffer.from(key).toString();
       const { ttlMs = 0, cluster = '' } = parseRunLease(value) ?? {};
-      // `isRecent` only saves asking the replicas about leases that were renewed a moment ago.
+      // `isRecent` is only an optimization. It avoids asking the replicas about leases that were
+      // just renewed.
       const isRecent = Math.abs(connection.wallMs() - version.wallMs) < ttlMs / 2;
+      // A lease from another cluster came from a backup, and its steps must not be repeated.
       const isRestored = cluster !== '' && cluster !== identity;
       if (isRecent || isRestored || working.has(id)) continue;
       if (working.size === MAX_RESUMED) return;
@@ -170,7 +187,10 @@ async function resumeAll<I, V>(
   }
 }
 
-/** A connection that is older than the identity of its cluster was not told it, and has to ask. */
+/**
+ * Tries to learn the cluster's identity, which leases record. A connection that was opened before
+ * the cluster agreed on its identity must repeat the handshake to get it.
+ */
 async function learnIdentity<I, V>(saga: Definition<I, V>, signal: AbortSignal): Promise<void> {
   const { connection, kv } = saga;
   if (!connection.isGreeted) await connection.greeted(kv.parts.profile.write.timeoutMs, signal);
@@ -181,7 +201,7 @@ async function learnIdentity<I, V>(saga: Definition<I, V>, signal: AbortSignal):
   }
 }
 
-/** Runs `work` with a signal that fires with any of these. */
+/** Runs `work` with a signal that fires when any of `signals` does. */
 function untilAny<T>(
   signals: readonly AbortSignal[],
   work: (any: AbortSignal) => Promise<T>,

@@ -1,3 +1,6 @@
+// Implements the `tx` object that a saga step receives. It buffers the step's writes, which are
+// committed in one transaction with the saga's log after the step returns.
+
 import { invalidArgument } from '../../core/errors.js';
 import {
   asPut,
@@ -19,9 +22,10 @@ import type { SagaChanges } from './saga-types.js';
 import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';
 import { latin1Of } from '../../core/bytes.js';
 
-/** Returns undefined if the key stays as it is. */
+/** Computes a key's write from its current value. Returns undefined to leave the key unchanged. */
 type Change = (held: ValueWithExpiry | undefined) => PartWrite | undefined;
 
+/** The buffer that all views created by `in` share. `inserts` are queue jobs and stream events. */
 interface Draft {
   readonly changes: Map<string, { readonly key: Uint8Array; readonly change: Change }>;
   readonly inserts: Insert[];
@@ -29,8 +33,8 @@ interface Draft {
 }
 
 /**
- * Collects what a step changes. Updates are worked out only at the commit, so a conflict repeats
- * them, but not what the step has done outside the store.
+ * Collects a step's changes. Updates are evaluated only at commit time, so a conflict repeats them
+ * without repeating the step's external side effects.
  */
 export class StepChanges<V> implements SagaChanges<V> {
   readonly #kv: Transactor<V>;
@@ -80,17 +84,22 @@ export class StepChanges<V> implements SagaChanges<V> {
     this.#open().inserts.push(insertInto(this.#kv, 'stream', stream, events, {}));
   }
 
-  /** Takes no more changes. */
+  /** Rejects further changes, and returns the keys and inserts to commit. */
   close(): { readonly keys: Uint8Array[]; readonly inserts: readonly Insert[] } {
     const { changes, inserts } = this.#draft;
     this.#draft.isClosed = true;
     return { keys: Array.from(changes.values(), ({ key }) => key), inserts };
   }
 
+  /**
+   * Computes the writes from the keys' current values, which are in the order that `close`
+   * returned.
+   */
   writesOn(held: Held): (PartWrite | undefined)[] {
     return Array.from(this.#draft.changes.values(), ({ change }, at) => change(held[at]));
   }
 
+  /** Adds a change, which applies on top of the step's earlier changes to the same key. */
   #change(own: Key, change: Change): void {
     const { changes } = this.#open();
     const key = this.#kv.storedKey(own);

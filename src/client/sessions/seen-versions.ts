@@ -1,3 +1,7 @@
+// The state behind `kv.session()`: the highest version that the session has seen of each key, so
+// that it never reads an older one. The state can be exported as a token, to continue the session
+// elsewhere.
+
 import { latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -15,19 +19,26 @@ export interface Seen {
   readonly key: Uint8Array;
   /** The highest version that was read or written. It may be that of a tombstone. */
   version: Version;
-  /** The highest version that a read at QUORUM has returned, and so left on a majority. */
+  /**
+   * The highest version that a QUORUM read has returned, which a majority of replicas therefore
+   * has.
+   */
   onMajority: Version;
-  /** When the last read at QUORUM began, by the monotonic clock. */
+  /** When the last QUORUM read started, on the monotonic clock. */
   freshAtMs: number;
-  /** The session may have seen a higher version, and forgotten it. */
+  /**
+   * Whether the next read must use QUORUM, because the session may have seen a higher version and
+   * evicted it.
+   */
   needsQuorum: boolean;
-  /** Requests in flight. Their keys are not forgotten. */
+  /** The number of requests in flight for the key. It is not evicted while there are any. */
   users: number;
 }
 
 /**
- * A token is: checksum (4 bytes), whether keys were forgotten (1), the highest version (16). Then
- * for each key: its version (16), its length (2), and the key. 768 bytes make 1,024 characters.
+ * The token format, with sizes in bytes: a checksum (4), whether keys were evicted (1) and the
+ * highest version (16), then for each key its version (16), its length (2) and the key. 768 bytes
+ * encode to 1,024 base64url characters.
  */
 const MAX_TOKEN_BYTES = 768;
 const CHECKSUM_BYTES = 4;
@@ -38,11 +49,11 @@ const FOREIGN_TOKEN_ADVICE =
   'Pass the token unchanged, in the namespace that made it. If it is from before a restore into another cluster, start a new session: call kv.session() without the token.';
 
 /**
- * The memory of a session.
+ * Tracks the versions that a session has seen.
  *
- * There is no common log, so no single position says what a session has seen. It takes a version
- * for each key. To stay bounded, a key may be forgotten once its version is on a majority. From
- * then on each unknown key is first read at QUORUM, which finds that version again.
+ * The store has no global log, so no single position can describe this, and a version is kept per
+ * key. To bound memory, a key may be evicted once a majority of replicas has its version. After any
+ * eviction, each untracked key is first read at QUORUM, which returns at least that version.
  */
 export class SeenVersions {
   /** The highest version of all keys. Later writes must be above it. */
@@ -51,7 +62,10 @@ export class SeenVersions {
   readonly #byKey = new Map<string, Seen>();
   #hasForgotten = false;
 
-  /** Tokens are valid only for the same `scope`. */
+  /**
+   * Restores the state from `token`, if given. `scope` identifies the cluster and namespace, and a
+   * token is valid only in the scope that created it.
+   */
   constructor(
     private readonly scope: () => Uint8Array,
     token: string | undefined,
@@ -66,6 +80,7 @@ export class SeenVersions {
     return this.#byKey.size;
   }
 
+  /** Returns the key's entry, creating it if needed, and marks it as the most recently used. */
   of(key: Uint8Array): Seen {
     const name = latin1Of(key);
     const seen = this.#byKey.get(name) ?? {
@@ -86,19 +101,22 @@ export class SeenVersions {
     if (compareVersions(version, this.highest) > 0) this.highest = version;
   }
 
-  /** All keys but the `count` most recently used. */
+  /** Returns the entries of all keys except the `count` most recently used. */
   allBut(count: number): Seen[] {
     return [...this.#byKey.values()].slice(0, -count);
   }
 
-  /** Forgets the key if that is safe. */
+  /** Evicts the key, unless it is in use or its version may not be on a majority yet. */
   forget(seen: Seen): void {
     if (seen.users > 0 || !isOnMajority(seen)) return;
     this.#byKey.delete(latin1Of(seen.key));
     this.#hasForgotten = true;
   }
 
-  /** The token may be used once the versions that are `leftOut` are on a majority. */
+  /**
+   * Encodes as many of the most recently used keys as fit. The token may be handed out only once
+   * the versions of the `omitted` keys are on a majority.
+   */
   toToken(): { token: string; leftOut: Seen[] } {
     const bytes = Buffer.alloc(MAX_TOKEN_BYTES);
     const leftOut: Seen[] = [];
@@ -120,6 +138,7 @@ export class SeenVersions {
     return { token: bytes.toString('base64url', 0, at), leftOut };
   }
 
+  /** Restores the state from a token, and returns false if the token is invalid. */
   #load(token: string): boolean {
     if (typeof token !== 'string' || token.length > (MAX_TOKEN_BYTES * 4) / 3) return false;
     const bytes = Buffer.from(token, 'base64url');

@@ -1,3 +1,6 @@
+// Implements `kv.session()`. A session reads from a single replica where it can, yet never returns
+// data older than what it has already read or written.
+
 import type { KvError } from '../../core/errors.js';
 import { MAX_TTL_MS } from '../../core/limits.js';
 import type { RecordFields } from '../../core/records/record.js';
@@ -16,7 +19,7 @@ import type { KvSession, SessionOptions, SessionReadOptions } from '../patterns.
 import { isOnMajority, SeenVersions, type Seen } from './seen-versions.js';
 import { checkOptions, KNOWN } from '../requests/known-options.js';
 
-/** What a Kv consists of. */
+/** The connection, namespace prefix, codec and default options behind a Kv. */
 export interface KeyspaceParts<V> {
   readonly connection: Connection;
   readonly prefix: Uint8Array;
@@ -24,11 +27,17 @@ export interface KeyspaceParts<V> {
   readonly profile: Profile;
 }
 
-/** A session that remembers `MAX_KEYS` forgets the oldest, down to `KEPT_KEYS`. */
+/**
+ * When a session tracks `MAX_KEYS` keys, it evicts the least recently used, down to
+ * `KEYS_AFTER_EVICTION`.
+ */
 const MAX_KEYS = 1_024;
 const KEPT_KEYS = 896;
 
-/** Read your writes and monotonic reads (Terry et al. 1994), by `minVersion`. */
+/**
+ * Provides read-your-writes and monotonic reads (Terry et al. 1994). Each read passes the highest
+ * version that the session has seen of its key as `minVersion`.
+ */
 export class SessionKv<V> implements KvSession<V> {
   readonly #kv: Kv<Uint8Array>;
   readonly #parts: KeyspaceParts<V>;
@@ -36,7 +45,7 @@ export class SessionKv<V> implements KvSession<V> {
   #loaded: SeenVersions | undefined;
   readonly #maxStaleMs: number | undefined;
   #makingRoom: Promise<void> | undefined;
-  /** Whether the last attempt to make room has failed. */
+  /** Whether the last eviction failed. */
   #lacksRoom = false;
 
   constructor(kv: Kv<Uint8Array>, parts: KeyspaceParts<V>, options: SessionOptions) {
@@ -47,7 +56,10 @@ export class SessionKv<V> implements KvSession<V> {
     if (parts.connection.isGreeted) this.#load();
   }
 
-  /** A token is checked against the id of the cluster, which only a node can tell. */
+  /**
+   * Loaded lazily, because a token is validated against the cluster id, which is unknown until a
+   * node is connected.
+   */
   get #seen(): SeenVersions {
     return this.#loaded ?? this.#load();
   }
@@ -78,7 +90,7 @@ export class SessionKv<V> implements KvSession<V> {
   }
 
   async put(key: Key, value: V, options?: PutOptions): Promise<Written> {
-    // The write may have to wait for room, and the caller may change the value meanwhile.
+    // Copy the value now, because the caller may modify it while the write waits for an eviction.
     const bytes = new Uint8Array(encodeValue(this.#parts.codec, value));
     return this.#write(key, options, (own) => this.#kv.put(own, bytes, options));
   }
@@ -98,7 +110,10 @@ export class SessionKv<V> implements KvSession<V> {
     });
   }
 
-  /** Runs `request` as one call, once the session has loaded its token and has room for the key. */
+  /**
+   * Runs `request` with the key's entry, as one call that `close` waits for. It first loads the
+   * token, and starts an eviction if the session is full.
+   */
   async #using<R>(
     key: Key,
     options: Pick<WriteOptions, 'version' | 'timeoutMs' | 'signal'> | undefined,
@@ -117,7 +132,8 @@ export class SessionKv<V> implements KvSession<V> {
       }
       if (this.#seen.size >= MAX_KEYS) {
         const making = (this.#makingRoom ??= this.#makeRoom());
-        // A call that waits can be overtaken by later ones of its key. So it waits only after a failure.
+        // A call that waits could be overtaken by later calls on its key. The eviction therefore
+        // runs in the background, unless the previous one failed.
         if (!this.#lacksRoom) making.catch(() => undefined);
         else await making.catch(refuse);
       }
@@ -139,7 +155,10 @@ export class SessionKv<V> implements KvSession<V> {
     });
   }
 
-  /** Unlike `kv.getEntry`, this learns the version of a delete, which must not be undone either. */
+  /**
+   * Reads a key and records its version. Unlike `kv.getEntry`, this also learns the version of a
+   * tombstone, so that a later read cannot return the deleted value.
+   */
   async #read<R>(
     seen: Seen,
     options: ReadOptions,
@@ -183,7 +202,10 @@ export class SessionKv<V> implements KvSession<V> {
     }
   }
 
-  /** A read at QUORUM answers only once a majority has what it returns. */
+  /**
+   * Ensures that a majority has the seen version of each key. A QUORUM read does this, because it
+   * responds only once a majority has the version that it returns.
+   */
   async #bringToMajority(keys: readonly Seen[]): Promise<void> {
     const behind = keys.filter((seen) => !isOnMajority(seen));
     await Promise.all(behind.map((seen) => this.#read(seen, { consistency: 'QUORUM' }, () => {})));

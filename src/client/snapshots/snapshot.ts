@@ -1,3 +1,7 @@
+// The client side of a cluster-wide snapshot, which `kvctl backup` uses. It asks the replicas to
+// retain their state as of one millisecond (the snapshot's "moment"), scans that state, and
+// releases it. This is unrelated to `kv.snapshot`, which is a read-only transaction.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
@@ -14,29 +18,30 @@ import type { NodeState } from '../routing/node-state.js';
 import type { Connection } from '../connection.js';
 
 export interface SnapshotOptions {
-  /** For one call to one node. */
+  /** The timeout of one attempt on one node. */
   readonly timeoutMs: number;
-  /** How long a call is retried. */
+  /** How long a call is retried before it fails. */
   readonly giveUpMs: number;
   /** Default: as for a scan. */
   readonly pageSize?: number;
   readonly signal?: AbortSignal | undefined;
   /** Whether the next page is fetched while the caller works on this one. Default: always. */
   readonly mayReadAhead?: () => boolean;
-  /** A call has failed for the first time, and is tried again. */
+  /** Called when a call fails for the first time and is about to be retried. */
   readonly onTrouble?: (error: KvError) => void;
 }
 
 type SnapshotEntry = Entry<Uint8Array | undefined>;
 
-/** The state of the whole cluster at one moment. It is kept until `letGo`. */
+/** The state of the whole cluster at one moment. Replicas retain it until `release` is called. */
 export interface Snapshot {
   readonly momentMs: number;
+  /** The ids of the nodes that hold the snapshot. */
   readonly holders: readonly string[];
   /**
-   * The pages of a range, in order. Keys that last changed up to `valuesAfterMs()` come without
-   * their values; it may be asked one page early. Rejects with STALE if too few replicas still
-   * hold the snapshot.
+   * Yields the pages of a range in order. Keys that last changed at or before `valuesAfterMs()` are
+   * returned without their values. That function may be called one page early. Rejects with STALE
+   * if too few replicas still hold the snapshot.
    */
   scan(
     gte: Uint8Array,
@@ -44,8 +49,9 @@ export interface Snapshot {
     valuesAfterMs: () => number,
   ): AsyncIterable<SnapshotEntry[]>;
   /**
-   * Releases the snapshot. With `isBackedUp`, its holders record it as their last successful backup,
-   * and whether it `lacksRoles`. Never rejects: replicas that are not told release it by themselves.
+   * Releases the snapshot. With `isBackedUp`, its holders record it as their last successful
+   * backup, and whether that backup `lacksRoles`. Never rejects, because replicas that are not
+   * reached release the snapshot on their own.
    */
   letGo(result?: BackupResult): Promise<void>;
 }
@@ -61,10 +67,15 @@ const PLAIN = {
   keysOnly: false,
   traceparent: NO_BYTES,
 } as const;
-/** For calls whose failure does little harm. It leaves just the time to turn from a silent node. */
+/**
+ * The options for calls whose failure does little harm. They allow just enough time to fail over
+ * from an unresponsive node.
+ */
 const BRIEFLY: SnapshotOptions = { timeoutMs: 2_000, giveUpMs: 500, pageSize: 1 };
 
-/** Has the cluster hold a moment that lies a little ahead. Resolves a little after that moment. */
+/**
+ * Creates a snapshot at a moment slightly in the future, and resolves shortly after that moment.
+ */
 export async function holdSnapshot(
   connection: Connection,
   options: SnapshotOptions,
@@ -82,7 +93,8 @@ export async function holdSnapshot(
   );
   const tell = (step: 'hold' | 'let-go', result?: BackupResult) =>
     send({ step, momentMs, valuesAfterMs: 0, ...result }, BRIEFLY).catch(() => undefined);
-  // Replicas that are asked for no pages must keep it too, to stand in for one that fails.
+  // Send keepalives, so that replicas that serve no pages also retain the snapshot and can replace
+  // one that fails.
   let stopKeeping: CancelTimer;
   const keep = (): void => {
     stopKeeping = connection.timers.after(SNAPSHOT_IDLE_MS / 4, () => {
@@ -101,7 +113,7 @@ export async function holdSnapshot(
         const range = { gte, lt, token };
         const page = await send({ step: 'page', momentMs, valuesAfterMs }, options, range);
         if (page.momentMs === momentMs) return { ...page, valuesAfterMs };
-        // A node that went back to an earlier release meanwhile sends what it has now.
+        // A node that was downgraded in the meantime sends its current data instead.
         throw new KvError('STALE', 'a node sent a page that is not of the snapshot');
       };
       for (let next = read(NO_BYTES); ;) {
@@ -109,9 +121,11 @@ export async function holdSnapshot(
         const readsAhead = token.length > 0 && options.mayReadAhead?.() !== false;
         if (readsAhead) {
           next = read(token);
-          // The read may fail before it is awaited, or after the caller has left.
+          // Prevent an unhandled rejection: the read may fail before it is awaited, or after the
+          // caller stops iterating.
           next.catch(() => {});
-          // The request leaves at the end of this turn, which the caller's work would put off.
+          // The request is sent at the end of this event loop turn. Wait for that, or the caller's
+          // work on the current page would delay it.
           await nextTurn(connection.timers);
         }
         yield entries.map(({ key, record }) =>
@@ -138,7 +152,10 @@ function hasSnapshots({ open, link }: NodeState): boolean {
   return open && link.welcome?.knows?.includes('backup') === true;
 }
 
-/** The calls of one snapshot go to one node, for as long as that is healthy. */
+/**
+ * Returns a function that sends snapshot calls with retries. All calls go to one node that supports
+ * snapshots, for as long as it is healthy.
+ */
 function senderOn(connection: Connection) {
   const keyHash = connection.anyHash();
   const choose = (best: NodeState): NodeState | undefined => {
@@ -163,6 +180,8 @@ function senderOn(connection: Connection) {
     range: Record<keyof typeof ALL_KEYS, Uint8Array> = ALL_KEYS,
   ): Promise<NodePage> => {
     const plan = { zone: '', timeoutMs: giveUpMs };
+    // Only page requests are expected to return promptly. The other steps are treated as long
+    // polls.
     const isHeld = call.step !== 'page';
     const retries = {
       plan,

@@ -1,3 +1,6 @@
+// Implements `kv.stream`, an append-only event log. Events are stored in batches called commits.
+// Each commit is one immutable key, `at/POSITION`, named after the position of its first event.
+
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { checkValue } from '../../core/limits.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
@@ -27,7 +30,10 @@ import { checkOptions, KNOWN, reportExtra, reportUnknown } from '../requests/kno
 import { ABSENT } from '../requests/expect.js';
 import { asPut, type PutWrite } from '../../core/transactions/transaction.js';
 
-/** The events of one append, or of several that waited together. Its key is the position of the first. */
+/**
+ * The events of one append, or of several that were coalesced. `id` is the append's idempotency
+ * key.
+ */
 interface Commit<E> {
   readonly events: readonly E[];
   readonly id: string | undefined;
@@ -39,22 +45,27 @@ interface Append {
   readonly bytes: number;
 }
 
-/** Each append reads the last commit, so commits should stay small. */
+/**
+ * The size limit for coalescing appends. Each append reads the last commit, so commits should stay
+ * small.
+ */
 const SHARED_COMMIT_BYTES = 262_144;
 const RETRY_MS = 500;
+/** How often `watch` checks, during a long scan, that the stream has not been rolled back. */
 const CHECK_MS = 250;
-/** A check that always fails: no key of a stream holds this value. */
+/** An expectation that always fails, because no key of a stream holds this value. */
 const NO_COMMIT = encodeExpectation({ kind: 'value', value: Uint8Array.of(0) });
 
 /**
- * A chain of keys that are each written once. An append creates the key at which the last one
- * ends, by compare-and-set. So it is atomic, one of two rivals wins, and there is no second key
- * with the length that a crash could leave behind.
+ * An append uses compare-and-set to create the key at which the last commit ends. It is therefore
+ * atomic, and only one of two concurrent appends can win. There is no separate length key that a
+ * crash could leave out of date.
  */
 export class EventStream<E, S> implements Stream<E, S> {
   readonly #context: PatternContext;
+  /** Keeps working while the connection closes, so that calls in progress can finish. */
   readonly #commits: Kv<Commit<E>>;
-  /** For iterations, which `close` ends and does not wait for. */
+  /** Used for iterations, which `close` ends instead of waiting for. */
   readonly #commitsForReaders: Kv<Commit<E>>;
   readonly #snapshots: Kv<StreamSnapshot<S>>;
 
@@ -79,7 +90,8 @@ export class EventStream<E, S> implements Stream<E, S> {
 
   async #appendAt(expected: number, commit: Commit<E>, signal?: AbortSignal): Promise<Appended> {
     const { id } = commit;
-    // Only where a commit ends may the next begin. Keys within it and beyond it are absent too.
+    // A commit may start only where another ends. Expecting an absent key is not enough, because
+    // positions inside a commit and past the end have no key either.
     if ((await this.#lastBefore(expected, signal)).end === expected) {
       const result = await this.#commits.cas(
         sortable(expected),
@@ -94,6 +106,7 @@ export class EventStream<E, S> implements Stream<E, S> {
     return { appended: false, length: (await this.#lastBefore(undefined, signal)).end };
   }
 
+  /** The internal method that lets transactions and sagas append as part of their commit. */
   [INSERT](events: readonly E[], options: Pick<AppendOptions, 'expected'>): Insert {
     checkOptions(this.#context.connection, 'transaction.append', KNOWN.transactionAppend, options);
     checkAppend(events, options);
@@ -109,6 +122,7 @@ export class EventStream<E, S> implements Stream<E, S> {
       isConditional: expected !== undefined,
       parts: async (earlier, { signal, timeoutMs }) => {
         let { end } = await this.#lastBefore(undefined, signal, timeoutMs);
+        // Skip the events that earlier items of the same transaction append to this stream.
         for (let own; (own = asPut(partFor(keyAt(end), earlier)?.write)?.value);)
           end += (jsonCodec.decode(own) as Commit<E>).events.length;
         const expect = (expected ?? end) === end ? ABSENT : NO_COMMIT;
@@ -130,13 +144,16 @@ export class EventStream<E, S> implements Stream<E, S> {
     for await (const commit of this.#commitsFrom(start, signal)) yield* eventsOf(commit, from);
   }
 
-  /** A watch has no order between keys, and may repeat them. So it only says when to read on. */
+  /**
+   * A key watch does not order changes across keys, and may repeat them. It therefore serves only
+   * as a cue to scan for new commits.
+   */
   async *watch(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
     const { connection } = this.#context;
     checkOptions(connection, 'stream.watch', KNOWN.streamRead, options);
     let from = fromOf(options);
     const { signal } = options;
-    /** The commit that was read last. While it stays, the stream has not been set back. */
+    /** The last commit read. As long as it is unchanged, the stream has not been rolled back. */
     let last: Entry<Commit<E>> | undefined;
     for (;;) {
       try {
@@ -147,7 +164,7 @@ export class EventStream<E, S> implements Stream<E, S> {
           let checkedMs = await this.#checkNotSetBack(last, from, signal);
           const start = last && from < endOf(last) ? startOf(last) : from;
           for await (const commit of this.#commitsFrom(start, signal)) {
-            // The stream may also be set back while the caller works through a long scan.
+            // The stream may also be rolled back while the caller is consuming a long scan.
             if (connection.nowMs() - checkedMs > CHECK_MS)
               checkedMs = await this.#checkNotSetBack(last, from, signal);
             last = commit;
@@ -192,7 +209,10 @@ export class EventStream<E, S> implements Stream<E, S> {
     );
   }
 
-  /** Appends of one connection would only make each other lose. So those that wait share a commit. */
+  /**
+   * Combines a connection's queued appends into one commit, because they would otherwise conflict
+   * with each other.
+   */
   static readonly #appends: BatchStrategy<Append, Appended> = {
     startBatch({ stream, bytes }) {
       const most = Math.min(SHARED_COMMIT_BYTES, stream.#context.connection.limits.maxValueBytes);
@@ -217,7 +237,10 @@ export class EventStream<E, S> implements Stream<E, S> {
     },
   };
 
-  /** The positions of the last commit that starts before `position`, or of the very last. */
+  /**
+   * Finds the last commit that starts before `position`, or the last of all. Returns it with its
+   * start and end positions, which are 0 if there is none.
+   */
   async #lastBefore(position?: number, signal?: AbortSignal, timeoutMs?: number) {
     const lt = position === undefined ? undefined : sortable(position);
     const last = { lt, reverse: true, limit: 1, signal, timeoutMs };
@@ -227,11 +250,12 @@ export class EventStream<E, S> implements Stream<E, S> {
     return { entry: undefined, start: 0, end: 0 };
   }
 
+  /** Yields the commits from position `start` on, in order and without gaps. */
   async *#commitsFrom(start: number, signal: AbortSignal | undefined) {
     let position = start;
     for await (const found of this.#commitsForReaders.scan({ gte: sortable(position), signal })) {
       while (position <= startOf(found)) {
-        // A scan is no snapshot: it may find a new commit, and miss the one before.
+        // A scan is not a snapshot: it may find a new commit but miss the previous one.
         const commit =
           position === startOf(found)
             ? found
@@ -249,8 +273,9 @@ export class EventStream<E, S> implements Stream<E, S> {
   }
 
   /**
-   * A stream that was set back gives used positions to new events, and a follower would skip those.
-   * Its length cannot tell, because it may have grown again. Resolves with the time of the check.
+   * Throws if the stream was rolled back, for example by a restore. New events would then reuse
+   * positions, and a watcher would skip them. The length cannot reveal this, because the stream may
+   * have grown again. Resolves with the time of the check.
    */
   async #checkNotSetBack(
     last: Entry<Commit<E>> | undefined,
@@ -264,7 +289,7 @@ export class EventStream<E, S> implements Stream<E, S> {
       if (compareVersions(now.version, last.version) === 0 && endOf(now) >= from)
         return connection.nowMs();
     } else {
-      // If only old events were deleted, the stream was not set back.
+      // If only old events were deleted, the stream was not rolled back.
       for await (const first of this.#commits.scan({ limit: 1, keysOnly: true, signal })) {
         if (startOf(first) >= from) return connection.nowMs();
       }
@@ -296,7 +321,10 @@ function eventsOf<E>(commit: Entry<Commit<E>>, from: number): StreamEvent<E>[] {
     .filter(({ position }) => position >= from);
 }
 
-/** False for a change that concerns nothing but commits before `last`, or repeats `last`. */
+/**
+ * Returns whether a watch event calls for a scan: a reset, a change after `last`, or a deletion or
+ * replacement of `last`.
+ */
 function isNews(change: Change<unknown>, last: Entry<unknown> | undefined): boolean {
   if (change.type === 'reset' || change.type === 'resolved') return change.type === 'reset';
   if (last === undefined || startOf(change) > startOf(last)) return true;

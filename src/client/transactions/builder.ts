@@ -1,3 +1,6 @@
+// Implements the conditional form of a transaction, `kv.transaction().check(…).put(…).commit()`.
+// The methods are documented on the public `Transaction` interface.
+
 import { latin1Of, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
@@ -25,14 +28,21 @@ import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';
 
 type Expected<V> = Version | Expect<V> | Entry<unknown> | undefined;
 
-/** What all builders of one transaction have collected. */
+/** The contents of one transaction, shared by all the builders that `in()` creates for it. */
 interface Draft<Found> {
-  /** The parts by key. Each keeps its Kv, whose namespace and codec decode a failed check. */
+  /**
+   * The check and write of each key. `kv` is the view whose namespace and codec decode the key's
+   * entry if its check fails.
+   */
   readonly parts: Map<string, Part & { readonly kv: Transactor<Found> }>;
+  /** The queue jobs and stream appends. */
   readonly inserts: Insert[];
 }
 
-/** Collects the checks and writes of `kv.transaction()`. Nothing is sent until `commit`. */
+/**
+ * Collects checks and writes, and sends nothing until `commit`. `V` is the value type of the
+ * current view, and `Found` is the union of those of all views, which a failed check may return.
+ */
 export class TransactionBuilder<V extends Found, Found = V> implements Transaction<V, Found> {
   readonly #kv: Transactor<V>;
   readonly #draft: Draft<Found>;
@@ -118,8 +128,8 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
 }
 
 /**
- * Rejects an entry that was read from another key. Keys written together share a version, so
- * comparing versions would miss the mistake.
+ * Rejects an entry that was read from another key. Keys that are written together share a version,
+ * so comparing versions would not always catch the mistake.
  */
 function checkSameKey(stored: Uint8Array, expected: unknown): void {
   const own = (expected as Partial<Entry<unknown>> | undefined)?.key;

@@ -1,3 +1,7 @@
+// The request that commits a multi-key transaction, which all the SDK's transaction APIs send in
+// the end. A transaction is a list of *items*, one per key. An item has a check, a write or both;
+// with neither, it reads its key.
+
 import { KvError } from '../../core/errors.js';
 import { ANSWERED } from '../../core/paxos/dedup-table.js';
 import { decodeRecord, type RecordFields } from '../../core/records/record.js';
@@ -20,15 +24,22 @@ import type { TransactionOptions } from './transaction-types.js';
 
 /**
  * A queue job or a stream append inside a transaction. Its keys depend on stored data, such as the
- * length of the stream, so they are computed again for each attempt.
+ * length of the stream, so its items are computed again for each attempt.
  */
 export interface Insert {
   readonly connection: Connection;
-  /** Inserts with the same name run one at a time, because they would fail each other's checks. */
+  /**
+   * Inserts with the same value here run one at a time, because they would fail each other's
+   * checks.
+   */
   readonly conflictsOn: string | undefined;
-  /** Whether the application asked for its check. If so, a failure is reported instead of retried. */
+  /**
+   * Whether the application requested its check. If so, a failure is reported instead of retried.
+   */
   readonly isConditional: boolean;
-  /** Computes its parts. `earlier` are those before it, which may use the same queue or stream. */
+  /**
+   * Computes its items. `earlier` are the items before it, which may use the same queue or stream.
+   */
   parts(earlier: readonly Part[], options: TransactionOptions): Promise<Part[]>;
 }
 
@@ -36,27 +47,33 @@ interface Committed {
   readonly kind: 'committed';
   readonly requestId: string;
   readonly version: Version;
-  /** By part: the record, if the part only reads. The answer to a retry contains no records. */
+  /**
+   * The record of each read-only item, in item order. The response to a retry contains no records.
+   */
   readonly reads: readonly (RecordFields | undefined)[];
 }
 
 interface CheckFailed {
   readonly kind: 'check-failed';
   readonly requestId: string;
+  /** The item whose check failed. */
   readonly part: Part;
-  /** The record that the key of `part` held instead. */
+  /** The record that the item's key actually held. */
   readonly found: RecordFields | undefined;
 }
 
 /** A result that is reported to the application. */
 export type FinalOutcome = Committed | CheckFailed;
 
-/** The result under one id. An aborted transaction had no effect, and can run again under a new id. */
+/**
+ * The result under one transaction id. An aborted transaction had no effect, and can run again
+ * under a new id.
+ */
 export type CommitOutcome = FinalOutcome | { readonly kind: 'aborted' };
 
 /**
- * Commits the parts, and starts over whenever the transaction is aborted. Each new id keeps the
- * original start time, so the transaction eventually is the oldest and wins its conflicts.
+ * Commits the items, and starts over whenever the transaction is aborted. Each new id keeps the
+ * original start time, so the transaction eventually becomes the oldest and wins its conflicts.
  */
 export async function commitParts(
   retry: RetryContext,
@@ -73,10 +90,10 @@ export async function commitParts(
 
 /** Sends a transaction under one id. As with any write, retries send the same bytes again. */
 export class Commit extends ClientOperation<CommitOutcome> {
-  /** The parts in the order of the request, which is also the order of the answer. */
+  /** The items in the order of the request, which is also the order of the response. */
   readonly #sent: readonly Part[];
 
-  /** Throws INVALID_ARGUMENT if the parts are beyond the limits. */
+  /** Throws INVALID_ARGUMENT if the items exceed the limits. */
   constructor(
     { connection, startedWallMs }: RetryContext,
     private readonly parts: readonly Part[],
@@ -107,8 +124,9 @@ export class Commit extends ClientOperation<CommitOutcome> {
     this.outlet.failed(0, needsUpgrade ? adviseUpgrade(error) : error);
   }
 
-  /** Decodes the answer, and advances the connection's clock past every version in it. */
+  /** Decodes the response, and advances the connection's clock past every version in it. */
   #decodeOutcome(answer: NodeAnswer): CommitOutcome {
+    // The result `never` means that this id has not taken effect and never will.
     if (answer.result === ANSWERED.never) return { kind: 'aborted' };
     const { parts, requestId } = this;
     const version = answer.version && readVersion(answer.version, 0);

@@ -1,3 +1,7 @@
+// Connects queues and streams to transactions. `tx.add(queue, …)` and `tx.append(stream, …)` become
+// *inserts*, which the queue or stream expands into checks and writes of its own keys at commit
+// time. The helpers at the end give such code access to the internals of a Kv.
+
 import { invalidArgument } from '../../core/errors.js';
 import type { Part } from '../../core/transactions/transaction.js';
 import { typeOf } from '../codec.js';
@@ -5,14 +9,17 @@ import type { Kv } from '../kv.js';
 import type { Insert } from './commit.js';
 import { TRANSACTOR, type Transactor } from './transactor.js';
 
-/** The method by which a queue or a stream makes an {@link Insert}. */
+/** The key of the method with which a queue or a stream creates a {@link PatternInsert}. */
 export const INSERT = Symbol.for('quorate.insert');
 
 interface Insertable {
   [INSERT](content: never, options: never): Insert;
 }
 
-/** Throws unless `target` is a queue or stream, as `kind` says, of the connection of `kv`. */
+/**
+ * Creates an insert of `content` (job data or events) into `target`. Throws unless `target` is a
+ * queue or stream, as `kind` says, on the same connection as `kv`.
+ */
 export function insertInto<V>(
   kv: Transactor<V>,
   kind: 'queue' | 'stream',
@@ -27,10 +34,12 @@ export function insertInto<V>(
   throw invalidArgument(kind, 'belongs to another connection');
 }
 
+/** Returns the internal object through which a Kv runs transactions. */
 export function transactorOf<V>(kv: Kv<V>): Transactor<V> {
   return (kv as Kv<V> & { [TRANSACTOR]: Transactor<V> })[TRANSACTOR];
 }
 
+/** Returns `key` with the namespace prefix of `kv`. */
 export function storedKeyIn<V>(kv: Kv<V>, key: string): Uint8Array {
   return transactorOf(kv).storedKey(key);
 }

@@ -1,3 +1,7 @@
+// Consistent reads (`kv.snapshot`) and read-modify-writes (`kv.atomic`) of several keys. Concurrent
+// updates that share a key are queued and combined into one transaction. In the queues, keys are
+// identified by *names*, which are their bytes as Latin-1 strings.
+
 import { latin1Of, NO_BYTES } from '../../core/bytes.js';
 import type { RecordFields } from '../../core/records/record.js';
 import { formatVersion } from '../../core/records/version.js';
@@ -18,12 +22,13 @@ import { exclusively, enqueue } from '../ordering/key-queues.js';
 import { Commit, commitParts, type CommitOutcome, type Insert } from './commit.js';
 import { expectVersion } from '../requests/expect.js';
 
-/** The records of keys, in their order. An absent key has a tombstone, or no record. */
+/** One record per key, in the order of the keys. An absent key has a tombstone or no record. */
 type Records = readonly (RecordFields | undefined)[];
 
 /**
- * What different keys held at one moment. If two readings in a row find the same versions, no key
- * has changed between them (Afek et al. 1993, "Atomic Snapshots of Shared Memory").
+ * Returns what several keys held at one moment. If two consecutive reads of all keys find the same
+ * versions, no key has changed between them (Afek et al. 1993, "Atomic Snapshots of Shared
+ * Memory"). If the keys keep changing, it periodically tries a read-only transaction instead.
  */
 export async function readSnapshot(
   retry: RetryContext,
@@ -38,16 +43,20 @@ export async function readSnapshot(
     before = now;
     if (rereads === 0 || rereads % MAX_REREADS > 0) continue;
     const reads = keys.map((key) => ({ key, expect: NO_BYTES, write: undefined }));
-    // This commit only reads, so its failure does not matter. A lasting one ends the next reading.
+    // This commit only reads, so its failure can be ignored. A persistent error will also fail the
+    // next read.
     const read = await commitParts(retry, reads).catch(() => undefined);
     if (read?.kind === 'committed' && read.reads[0] !== undefined) return read.reads;
   }
 }
 
 interface Extras extends Pick<Update, 'needsOneVersion'> {
-  /** Committed too, if the update writes. */
+  /** Queue jobs and stream appends to commit as well, if the update writes anything. */
   readonly inserts?: readonly Insert[];
-  /** A check of a key that is not read. No commit is in flight while another call holds `name`. */
+  /**
+   * An additional check of a key that the update does not read. The commit holds the queue `name`
+   * exclusively while it is in flight. `onFailed` is called if the check fails.
+   */
   readonly guard?: { readonly part: Part; readonly name: string; readonly onFailed: () => void };
 }
 
@@ -56,8 +65,8 @@ interface KeysUpdate extends Update, Extras {
 }
 
 /**
- * Reads different keys, and commits the writes that `change` makes of them. If a key has changed
- * meanwhile, it begins again.
+ * Reads the keys, passes their values to `change`, and commits the writes that it returns. Starts
+ * over if any of the keys has changed in the meantime.
  */
 export function updateKeys(
   retry: RetryContext,
@@ -70,7 +79,10 @@ export function updateKeys(
   return enqueue(retry, [...names, ...streams], COMMITS, { keys, names, change, ...extras });
 }
 
-/** Updates that share a key become one transaction, as far as its limits allow. */
+/**
+ * Combines updates that share a key into one transaction, as far as its limits allow. The group
+ * takes one snapshot, applies its updates in order, and commits if the versions are unchanged.
+ */
 const COMMITS: BatchStrategy<KeysUpdate, Applied> = {
   isCommit: true,
   startBatch(first) {
@@ -79,9 +91,10 @@ const COMMITS: BatchStrategy<KeysUpdate, Applied> = {
     let isOfOneVersion = false;
     const fits = ({ names, inserts = [], guard, needsOneVersion = false }: KeysUpdate): boolean => {
       isOfOneVersion ||= needsOneVersion;
+      // If any update needs a single version, later ones may use only the first update's keys.
       if (isOfOneVersion && !names.every((name) => first.names.includes(name))) return false;
       for (const name of names) all.add(name);
-      // A job with an id takes two keys.
+      // Assume the worst case for inserts: a job with an id takes two keys.
       others += 2 * inserts.length + (guard ? 1 : 0);
       return all.size + others <= MAX_TRANSACTION_KEYS;
     };
@@ -111,6 +124,7 @@ const COMMITS: BatchStrategy<KeysUpdate, Applied> = {
   },
 };
 
+/** Commits `keyItems` together with the writers' guards and inserts. */
 async function commitWithExtras(
   group: Group<KeysUpdate, Applied>,
   writers: readonly Call<KeysUpdate, Applied>[],
@@ -134,6 +148,7 @@ async function commitWithExtras(
   return outcome;
 }
 
+/** Returns a record's value and expiry, with the version at which the value last changed. */
 export function readOf(fields: RecordFields | undefined): Read | undefined {
   if (fields === undefined) return undefined;
   const { value, changed, version, expiresAtMs } = fields;
@@ -144,7 +159,10 @@ export function presentIn(fields: RecordFields | undefined): RecordFields | unde
   return fields?.tombstone === true ? undefined : fields;
 }
 
-/** With tombstones: a key that is absent twice may have been written and deleted in between. */
+/**
+ * Reads a key's record, even if it is a tombstone. Callers compare tombstones too, because a key
+ * that is absent in two reads may have been written and deleted in between.
+ */
 export async function readRecord(
   connection: Connection,
   key: Uint8Array,
@@ -159,7 +177,10 @@ export async function readRecord(
   return found;
 }
 
-/** A value that expires keeps its version. */
+/**
+ * Returns a string that differs whenever the key has changed. It includes the tombstone flag,
+ * because a value that expires keeps its version.
+ */
 export function stateOf(fields: RecordFields | undefined): string {
   if (fields === undefined) return 'absent';
   return `${formatVersion(fields.changed ?? fields.version)} ${fields.tombstone}`;

@@ -1,3 +1,6 @@
+// Commits a conditional transaction, as built by `kv.transaction().check(…).put(…)`. It first waits
+// in the connection's per-key queues, so that it does not conflict with the connection's own calls.
+
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { meets } from '../../core/paxos/linear-decision.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
@@ -12,11 +15,13 @@ import { presentIn } from './multi-key.js';
 import { latin1Of } from '../../core/bytes.js';
 
 interface Built {
+  /** The check and write of each key. */
   readonly parts: readonly Part[];
+  /** The queue jobs and stream appends, which are expanded into more items for each attempt. */
   readonly inserts: readonly Insert[];
 }
 
-/** Commits what a builder has collected, when no other call of the connection uses its keys. */
+/** Commits the transaction once no other call of the connection is using its keys. */
 export function queueCommit(
   retry: RetryContext,
   parts: readonly Part[],
@@ -28,14 +33,18 @@ export function queueCommit(
   if (bad !== undefined) throw bad;
   const names = parts.map(({ key }) => latin1Of(key));
   for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
+  // Every call needs a queue, so one without keys gets a private one.
   if (names.length === 0) names.push(connection.randomId());
   return enqueue(retry, names, BUILT, { parts, inserts });
 }
 
 /**
- * Each transaction promises one version for all its keys, so none shares a commit. But checks go
- * stale while they wait, and failing them one by one would use up the capacity of the key. So those behind
- * the first share what it finds.
+ * Commits only the first transaction of a group. Each promises a single version for all its keys,
+ * so they cannot share a commit.
+ *
+ * The rest of the group are transactions that check a key that the first both checks and writes.
+ * Checks go stale while they wait, and failing them with one commit each would use up the key's
+ * throughput. So if the first one's check fails, the record that it found is used to fail them too.
  */
 const BUILT: BatchStrategy<Built, FinalOutcome> = {
   isCommit: true,
@@ -47,7 +56,9 @@ const BUILT: BatchStrategy<Built, FinalOutcome> = {
   async run(group) {
     const { first, retry } = group;
     const all = [...first.task.parts];
-    /** If one of these fails, another client has outdated an insert. */
+    /**
+     * The items of unconditional inserts. If one fails, another client got there first, so retry.
+     */
     const retried: Part[] = [];
     for (const insert of first.task.inserts) {
       const { timeoutMs, signal } = retry.next();
@@ -68,8 +79,8 @@ const BUILT: BatchStrategy<Built, FinalOutcome> = {
 };
 
 /**
- * Ends the next calls whose check of `key` fails on what it held while this group ran. The first that
- * may commit ends this: it may make the checks behind it true.
+ * Fails the following calls whose check of `key` does not match `found`, without sending them.
+ * Stops at the first call that might commit, because its write could satisfy the checks behind it.
  */
 function failStale(group: Group<Built, FinalOutcome>, key: Uint8Array, found: RecordFields): void {
   for (const call of group.calls) {

@@ -1,3 +1,6 @@
+// The public types of the transaction APIs: `kv.transaction` with a callback or as a conditional
+// transaction, `kv.snapshot`, and `kv.atomic` with several keys.
+
 import type { Version } from '../../core/records/version.js';
 import type { AtomicOptions, Expect } from '../linearizable.js';
 import type { Entry, Key, PutOptions } from '../options.js';

@@ -27,14 +27,20 @@ import type {
 import { checkOptions, KNOWN } from '../requests/known-options.js';
 import { latin1Of } from '../../core/bytes.js';
 
-/** The property of a Kv that holds its {@link Transactor}. */
+/** The key of the hidden property in which a Kv exposes its {@link Transactor}. */
 export const TRANSACTOR = Symbol.for('quorate.transactor');
 
-/** Transactions on the keys and values of one Kv. */
+/**
+ * The internal side of one Kv for multi-key operations. It implements `kv.snapshot` and multi-key
+ * `kv.atomic`, and gives transactions and sagas the Kv's connection, namespace prefix and codec. A
+ * *stored key* is a key with that prefix.
+ */
 export class Transactor<V> {
   constructor(readonly parts: KeyspaceParts<V>) {}
 
-  /** Runs `work` as one call, which may finish while the connection closes. */
+  /**
+   * Runs `work` as one LINEARIZABLE call with a single deadline. `close` waits for it to finish.
+   */
   async call<T>(
     options: TransactionOptions,
     work: (retry: RetryContext) => Promise<T>,
@@ -75,6 +81,7 @@ export class Transactor<V> {
     checkFlag('keepTtl', keepTtl);
     const editOptions = { ...lifetimeOf({ ttlMs }), keepTtl };
     let values: unknown[] = [];
+    // This may run several times. `values` ends up holding the result of the last run.
     const change = (held: Held): (PartWrite | undefined)[] => {
       const editor = new ValueEditor(this.parts.connection);
       const originals = stored.map((key, at) =>
@@ -89,7 +96,7 @@ export class Transactor<V> {
     return { values, version, versions, changed: version !== undefined };
   }
 
-  /** The Transactor of another Kv. Throws unless it belongs to the same connection. */
+  /** Returns the Transactor of another Kv. Throws unless it belongs to the same connection. */
   of<T>(kv: KvOf<T>): Transactor<T> {
     const other = (kv as { [TRANSACTOR]?: Transactor<T> } | undefined)?.[TRANSACTOR];
     if (other?.parts.connection === this.parts.connection) return other;
@@ -103,7 +110,7 @@ export class Transactor<V> {
     return storedKey(this.parts.prefix, key, this.parts.connection.limits);
   }
 
-  /** Validates the lifetime of a put that is sent later. */
+  /** Validates the expiry options of a put that will be sent later. */
   checkLifetime(options: Lifetime): Lifetime {
     const lifetime = lifetimeOf(options);
     const agoMs = Math.floor(this.parts.connection.wallMs()) - (lifetime.expiresAtMs ?? Infinity);
@@ -111,7 +118,10 @@ export class Transactor<V> {
     return lifetime;
   }
 
-  /** Encodes a put. It copies the value, because the caller may change its bytes before they are sent. */
+  /**
+   * Encodes a put. It copies the value, because the caller may change the bytes before they are
+   * sent.
+   */
   encodePut(value: V, lifetime: Lifetime = {}): PutWrite {
     const { ttlMs, expiresAtMs } = lifetimeOf(lifetime);
     return {
@@ -124,11 +134,13 @@ export class Transactor<V> {
 
   entryOf(key: Uint8Array, fields: RecordFields | undefined): Entry<V> | undefined {
     if (fields === undefined) return undefined;
-    // Decodes a copy: a codec may return the bytes themselves, and the caller may change them.
+    // Decode a copy, because a codec may return the bytes themselves and the caller may change
+    // them.
     const value = decodeValue(this.parts.codec, Buffer.from(fields.value), key);
     return entryOf(ownKey(this.parts.prefix, key), value, fields);
   }
 
+  /** Resolves a bare key or a `[kv, key]` pair to the key and the Transactor that it belongs to. */
   #ownerOf(given: Key | KeyIn<unknown>): readonly [Transactor<unknown>, Key] {
     if (!Array.isArray(given)) return [this, given as Key];
     if (given.length !== 2)
@@ -138,6 +150,7 @@ export class Transactor<V> {
   }
 }
 
+/** Converts `keys` to stored keys. Throws if their number is invalid or there are duplicates. */
 function storedKeys<K>(keys: readonly K[], storedKeyOf: (key: K) => Uint8Array): Uint8Array[] {
   if (!Array.isArray(keys)) throw invalidArgument('keys', `must be an array, got ${typeOf(keys)}`);
   const bad = checkKeyCount(keys.length);
@@ -149,7 +162,9 @@ function storedKeys<K>(keys: readonly K[], storedKeyOf: (key: K) => Uint8Array):
   throw invalidArgument('keys', `must all be different, but keys[${twice}] repeats an earlier one`);
 }
 
-/** A value that was left out by mistake would delete its key. */
+/**
+ * Checks that `update` returned one value per key. A value omitted by mistake would delete its key.
+ */
 function checkedValues<V>(values: readonly V[], count: number): V[] {
   checkSynchronous(values);
   if (Array.isArray(values) && values.length === count) return [...(values as V[])];

@@ -1,3 +1,8 @@
+// Keeps a read-modify-write of JSON from changing data that its callback did not touch. Decoding
+// can lose information: a schema may drop or convert fields, and `JSON.parse` rounds large
+// integers. So the SDK remembers each value as it was stored and as it was decoded. If those
+// differ, it applies only the callback's changes to the stored text, with a three-way merge.
+
 import { decodeText, isThenable, type Codec, type JsonFormat } from '../codec.js';
 import { findLoss, reportDroppedField, reportLoss } from '../lossy-json.js';
 import { decodeValue } from '../requests/entry.js';
@@ -6,9 +11,13 @@ import { collectDigits, OriginIndex, type Digits, type JsonOrigin } from './json
 import { describeValue, isSameJson, parseJsonTree, type JsonNode } from './json-tree.js';
 import { attempt, mergeForSchema, type MergeContext } from './schema-merge.js';
 
-/** A decoded value as it was before the callback could change it, with its stored text. */
+/**
+ * A value's stored text, and a copy of the decoded value from before the callback could modify it.
+ */
 export class JsonSnapshot implements JsonOrigin {
-  /** Undefined if encoding the value gives exactly the stored text, as it usually does. */
+  /**
+   * The decoded value. Undefined if encoding it gives exactly the stored text, as it usually does.
+   */
   readonly #read: JsonNode | undefined;
   #stored: JsonNode | undefined;
 
@@ -18,7 +27,7 @@ export class JsonSnapshot implements JsonOrigin {
     readonly format: JsonFormat,
   ) {
     const isSameText = attempt(() => JSON.stringify(value)) === storedText;
-    // A schema may have made an empty Map of `{}`, and JSON would not show what is added to it.
+    // A schema may have turned `{}` into an empty Map, whose JSON would not show later additions.
     const isLossless = isSameText && (format === true || findLoss(value) === undefined);
     this.#read = isLossless ? undefined : attempt(() => describeValue(value));
   }
@@ -31,20 +40,22 @@ export class JsonSnapshot implements JsonOrigin {
     return this.#read ?? this.stored;
   }
 
-  /** Parsed at first use, because most updates do not need it. */
+  /** The stored text as a tree. It is parsed on first use, because most updates do not need it. */
   get stored(): JsonNode {
     return (this.#stored ??= parseJsonTree(this.storedText));
   }
 }
 
-/** Encodes the JSON results of one run of a callback, without the losses of its reads. */
+/**
+ * Tracks the JSON values that one run of a callback reads, and encodes the values that it writes.
+ */
 export class JsonEditor {
   readonly #snapshots: JsonSnapshot[] = [];
   readonly #indexes = new Map<JsonFormat, Omit<MergeContext, 'decode'>>();
 
   constructor(private readonly strict: boolean) {}
 
-  /** Call this before the callback receives `value`. */
+  /** Records a decoded value. Call this before the callback receives it. */
   add(value: unknown, storedText: string, format: JsonFormat): JsonSnapshot {
     const snapshot = new JsonSnapshot(value, storedText, format);
     this.#snapshots.push(snapshot);
@@ -53,8 +64,9 @@ export class JsonEditor {
   }
 
   /**
-   * Returns the text to store for `value`, which takes the place of `replaced`. Returns undefined if
-   * the codec should encode it: if no read has lost anything, or to reject a promise or a cycle.
+   * Returns the text to store for `value`, which replaces the value in `replaced`. Returns
+   * undefined if the codec should encode it as usual: either no read has lost anything, or the
+   * value is a promise or is circular, which the codec will reject.
    */
   encode<V>(
     codec: Codec<V>,
@@ -69,7 +81,7 @@ export class JsonEditor {
     const isEqual = replaced?.read.text === next.text;
     if (isEqual && replaced.read.value === value) return replaced.storedText;
     const known = this.#indexFor(format);
-    // An equal object from another key may differ in what the schema hides.
+    // An equal object that was read from another key may differ in fields that the schema hides.
     if (isEqual && !known.index.findSame(next)) return replaced.storedText;
     const decode = (text: string) => describeValue(decodeValue(codec, Buffer.from(text)));
     const { text, dropped, specialLeaves } = mergeForSchema(next, replaced, { ...known, decode });
@@ -78,7 +90,10 @@ export class JsonEditor {
     return text;
   }
 
-  /** Omits the objects of other schemas, so that hidden fields do not leak into other records. */
+  /**
+   * Indexes the values that were read with `format`. Those of other schemas are omitted, so that
+   * their hidden fields cannot leak into other records.
+   */
   #indexFor(format: JsonFormat): Omit<MergeContext, 'decode'> {
     let known = this.#indexes.get(format);
     if (known !== undefined) return known;
@@ -92,8 +107,10 @@ export class JsonEditor {
 }
 
 /**
- * Merges the encodings of a custom codec. Returns undefined if they are not JSON, or if the codec
- * does not read the result as `next`, as when its fields contain a checksum or a ciphertext.
+ * The three-way merge for a custom codec. It takes the `stored` bytes, and the encodings of the
+ * value that the callback `read` and of its result, `next`. Returns undefined if they are not JSON,
+ * or if the codec does not decode the merge to `next`, for example because of a checksum or
+ * ciphertext.
  */
 export function mergeEncoded(
   encodings: Readonly<Record<'stored' | 'read' | 'next', Uint8Array>>,

@@ -1,3 +1,13 @@
+// The three-way JSON merge behind read-modify-writes such as `kv.atomic`. It preserves stored data
+// that decoding lost, such as fields that a schema hides or converts, and the digits of large
+// integers. Its inputs are trees (`JsonNode`) of three versions of a value:
+//
+// - `stored`: the text in the database.
+// - `read`: what the codec decoded from it and passed to the callback.
+// - `next`: what the callback returned.
+//
+// The `read` and `stored` nodes that a part of `next` came from are its *origin*.
+
 import { KvError } from '../../core/errors.js';
 import { jsonCodec } from '../codec.js';
 import { formatPath, type JsonPath } from '../lossy-json.js';
@@ -16,26 +26,34 @@ const WITHOUT_SCHEMA = 'Make this update without the schema, through kv.withCode
 const AS_TEXT =
   'Edit this value as text, through kv.withCodec(textCodec). Store large integers as strings.';
 
-/** A part of a value. `node` is undefined if the part is absent. */
+/** A part of a value, with its path. `node` is undefined if the part is absent. */
 export interface Located {
   readonly path: JsonPath;
   readonly node: JsonNode | undefined;
 }
 
 /**
- * A three-way merge of JSON values. It applies the difference between what a callback received and
- * what it returned to the stored text. Without an origin, it encodes the value as it is, except that
- * rounded integers get their digits back.
+ * Applies the difference between `read` and `next` to `stored`, and puts the result in `text`. A
+ * part without an origin is encoded as it is, except that rounded integers get their digits back.
+ * The other fields list what the caller must verify or report.
  */
 export class JsonMerge {
   readonly text: string;
-  /** The first stored part that the codec hides, and that `text` no longer contains. */
+  /**
+   * The path of the first stored part that the codec hides and that the merge could not preserve.
+   */
   dropped: JsonPath | undefined;
   /** The leaves that were encoded from objects or special values, which JSON may not represent. */
   readonly specialLeaves: Located[] = [];
-  /** Untouched parts whose stored form is uncertain. `text` is right only if they read as before. */
+  /**
+   * Unchanged parts whose stored form is uncertain. `text` is correct only if they decode as
+   * before.
+   */
   readonly uncertainParts: Located[] = [];
-  /** Changed fields that were not stored, with their old values. The codec may ignore such changes. */
+  /**
+   * Changes to fields that have no stored counterpart, with their old values. The codec may compute
+   * such fields, and then ignores the change.
+   */
   readonly unstoredChanges: Located[] = [];
 
   constructor(
@@ -60,7 +78,7 @@ export class JsonMerge {
     return this.#encodeLeaf(next, path);
   }
 
-  /** `given` is what was in the place of `next`. */
+  /** Finds the origin of `next`. `positional` is the origin of what used to be at the same path. */
   #findOrigin(next: JsonNode, given: JsonOrigin | undefined): JsonOrigin | undefined {
     if (given !== undefined && given.read.value === next.value) return given;
     return this.index?.findSame(next) ?? given ?? this.index?.findById(next);
@@ -80,6 +98,7 @@ export class JsonMerge {
         this.unstoredChanges.push({ path: fieldPath, node: read });
       } else if (!origin && this.index?.isConverted(next, name, field))
         this.uncertainParts.push({ path: fieldPath, node: field });
+      // Merge with the old field only if the new one is an edit of it, rather than a replacement.
       const isEdit =
         read && (read.value === field.value || compareItems(read, field) !== 'different');
       texts.set(name, this.#merge(field, isEdit ? { read, stored } : undefined, fieldPath));
@@ -88,6 +107,7 @@ export class JsonMerge {
     for (const [name, node] of readFields ?? [])
       if (!fields.has(name) && !storedFields.has(name))
         this.unstoredChanges.push({ path: [...path, name], node });
+    // Keep the stored fields that the callback never saw.
     for (const [name, { text }] of storedFields)
       if (!readFields?.has(name) && !fields.has(name)) texts.set(name, text);
     return objectText(texts);
@@ -99,9 +119,12 @@ export class JsonMerge {
     return `[${items?.join()}]`;
   }
 
+  /** Returns the origin of each item of the array `next`. Missing elements have no origin. */
   #traceItems(next: JsonNode, origin: JsonOrigin, path: JsonPath): (JsonOrigin | undefined)[] {
     const [read = [], stored] = [origin.read.items, origin.stored?.items];
+    // Nothing was lost if the texts are equal and no number is long enough to have been rounded.
     if (origin.read.text === origin.stored?.text && !/\d{16}/.test(origin.read.text)) return [];
+    // If the schema added or removed items, they cannot be paired with the stored ones.
     if (stored && stored.length !== read.length) {
       this.dropped ??= findHidden(origin, path);
       this.uncertainParts.push({ path, node: next });
@@ -124,6 +147,7 @@ export class JsonMerge {
     return origins.map((at) => (at === undefined ? undefined : originAt(at)));
   }
 
+  /** Encodes a value that is not an object or array, restoring the digits of a rounded integer. */
   #encodeLeaf(node: JsonNode, path: JsonPath): string {
     const { text, value } = node;
     if (this.digits.has(text)) {

@@ -1,16 +1,26 @@
+// Helpers for the three-way JSON merge (json-merge.ts), which preserves stored data that an
+// update's callback did not touch. They relate each part of the value that the callback *read* to
+// its *stored* form. The two differ if the codec *hides* a stored field from the callback, or
+// *converts* one, for example from a string to a number. A `step` is a field name or an array
+// index.
+
 import type { JsonPath } from '../lossy-json.js';
 import { childAt, childrenOf, normalizedText, type JsonNode } from './json-tree.js';
 
-/** A value or a part of it, as the callback received it and as it is stored. */
+/** A value or a part of one, both as the callback received it and as it is stored. */
 export interface JsonOrigin {
   readonly read: JsonNode;
   /** Undefined if the codec produced this part, for example as a default. */
   readonly stored: JsonNode | undefined;
 }
 
-/** The stored digits of large integers by their rounded text. Undefined if several round to it. */
+/**
+ * Maps the text of a rounded large integer to its exact stored digits, or to undefined if several
+ * stored integers round to it.
+ */
 export type Digits = Map<string, string | undefined>;
 
+/** Adds the integers in `stored` that `JSON.parse` rounds. They all have at least 16 digits. */
 export function collectDigits(stored: JsonNode, digits: Digits): void {
   if (!/\d{16}/.test(stored.text)) return;
   for (const [, child] of childrenOf(stored)) collectDigits(child, digits);
@@ -22,11 +32,14 @@ export function collectDigits(stored: JsonNode, digits: Digits): void {
 
 /** Finds the stored form of an object that a callback has moved or copied to another place. */
 export class OriginIndex {
+  /** Origins by the identity of the decoded JavaScript object. */
   readonly #byObject = new Map<unknown, JsonOrigin>();
+  /** Origins by the text of their `id` field. */
   readonly #byId = new Map<string, JsonOrigin[]>();
   /** The objects with a converted field, by that field's name and text. */
   readonly #byConvertedField = new Map<string, JsonNode[]>();
 
+  /** Indexes an object or array, and its descendants if its read and stored forms differ. */
   add({ read, stored }: JsonOrigin): void {
     if (stored === undefined || !(read.fields ?? read.items)) return;
     const origin = { read, stored };
@@ -42,12 +55,14 @@ export class OriginIndex {
     }
   }
 
-  /** Returns the origin of the very object that `node` describes. */
+  /** Returns the origin of the identical JavaScript object that `node` describes. */
   findSame(node: JsonNode): JsonOrigin | undefined {
     return this.#byObject.get(node.value);
   }
 
-  /** Returns the only object that has the same `id` as `node`, and looks like its original. */
+  /**
+   * Returns the origin that has the same `id` as `node` and resembles it, if there is exactly one.
+   */
   findById(node: JsonNode): JsonOrigin | undefined {
     const id = node.fields?.get('id')?.text;
     const found = this.#byId.get(id ?? '')?.filter(({ read }) => looksCopied(read, node));
@@ -72,18 +87,20 @@ function append<T>(lists: Map<string, T[]>, key: string, item: T): void {
   if (lists.get(key)?.push(item) === undefined) lists.set(key, [item]);
 }
 
-/** Identifies a value together with its field name. The index of an array item does not count. */
+/** Returns `"name":value` for a field, or only the value for an array item. */
 function fieldText(step: string | number | undefined, { text }: JsonNode): string {
   return typeof step === 'string' ? `${JSON.stringify(step)}:${text}` : text;
 }
 
-/** Returns the names and values of all leaves, for {@link findConverted}. */
+/** Returns the {@link fieldText} of `node` and all its descendants, for {@link findConverted}. */
 export function fieldTextsIn(node: JsonNode, step?: string | number): string[] {
   const inner = Array.from(childrenOf(node), ([name, child]) => fieldTextsIn(child, name));
   return [fieldText(step, node), ...inner.flat()];
 }
 
-/** Finds a stored field or array item that the codec hides from the callback. */
+/**
+ * Returns the path of a stored field or array item that the codec hides from the callback, if any.
+ */
 export function findHidden(origin: JsonOrigin, path: JsonPath): JsonPath | undefined {
   for (const [step, read, stored] of differingChildren(origin)) {
     const found = read ? findHidden({ read, stored }, [...path, step]) : [...path, step];
@@ -92,7 +109,10 @@ export function findHidden(origin: JsonOrigin, path: JsonPath): JsonPath | undef
   return undefined;
 }
 
-/** Finds a part that the codec has converted or rounded to one of `fieldTexts`. */
+/**
+ * Returns the path of a part that the codec has converted or rounded, and whose decoded form is
+ * among `fieldTexts`. Storing that form would change the part.
+ */
 export function findConverted(
   origin: JsonOrigin,
   fieldTexts: ReadonlySet<string>,
@@ -101,6 +121,7 @@ export function findConverted(
   const { read, stored } = origin;
   if (stored === undefined || stored.text === read.text) return undefined;
   if (!haveSameShape(origin)) {
+    // A decimal with 15 or more fractional digits may have been rounded by parsing.
     const isConverted = normalizedText(stored) !== read.text || /^-?\d+\.\d{15}/.test(stored.text);
     return isConverted && fieldTexts.has(fieldText(path.at(-1), read)) ? path : undefined;
   }
@@ -116,7 +137,10 @@ function haveSameShape({ read, stored }: JsonOrigin): boolean {
   return Boolean((read.fields && stored?.fields) ?? (read.items && stored?.items));
 }
 
-/** Pairs the stored children with those that were read. Skips items that the schema only reordered. */
+/**
+ * Yields each stored child with its decoded counterpart, if any. Skips array items that the schema
+ * has only reordered.
+ */
 function* differingChildren(
   origin: JsonOrigin,
 ): Iterable<[step: string | number, read: JsonNode | undefined, stored: JsonNode]> {

@@ -1,3 +1,6 @@
+// A tree representation of JSON in which every node keeps its source text. Read-modify-writes use
+// it to compare a stored value with a callback's result, and to copy unchanged parts verbatim.
+
 import { inspect } from 'node:util';
 import { tagOf } from '../../core/realms.js';
 import { hidesContent } from '../lossy-json.js';

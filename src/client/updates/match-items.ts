@@ -1,18 +1,28 @@
+// Works out which items of an array an update's callback kept, changed, added or removed. The JSON
+// merge (json-merge.ts) needs this so that each item keeps its stored fields that the codec hid
+// from the callback. An item's *origin* is the index of the old item that it came from.
+
 import { childAt, childrenOf, type JsonNode } from './json-tree.js';
 
 export interface ItemMatches {
-  /** For each new item, the index of the old item that it came from. Undefined if it was added. */
+  /**
+   * For each new item, the index of the old item that it came from, or undefined if it was added.
+   */
   readonly origins: readonly (number | undefined)[];
-  /** The old items that may have been changed or removed: there is no way to tell. */
+  /** The old items for which it is impossible to tell whether they were changed or removed. */
   readonly uncertain: readonly number[];
 }
 
 /**
- * Traces the items of a changed array to those of the old one, so that each can keep its stored
- * form. `read` has the old items as the callback received them, and `stored` as they are stored.
+ * Matches the items of the new array, `next`, to those of the old one. `read` has the old items as
+ * the callback received them, and `stored` as they are stored. The rules, in order, are:
  *
- * An item comes from the same object, or else from an equal item. A changed copy comes from the item
- * that has one of its unique values or was in its place, provided that {@link compareItems} agrees.
+ * 1. The same JavaScript object.
+ * 2. An equal value.
+ * 3. A shared field value that only one old item has, such as an id.
+ * 4. The same position between items that are already matched.
+ *
+ * Rules 3 and 4 also require that {@link compareItems} considers the two items the same.
  */
 export function matchItems(
   read: readonly JsonNode[],
@@ -24,7 +34,7 @@ export function matchItems(
   const hasSameObjects = matcher.origins.some((origin) => origin !== undefined);
   matcher.matchEqualItems(stored);
   matcher.matchUniqueFields();
-  // Copies that all changed in place can look like a shift, as when 1, 2 become 2, 3.
+  // Copies that were all changed in place can look like a shift, as when 1, 2 becomes 2, 3.
   if (!hasSameObjects && matcher.mayBeChangedInPlace())
     return { origins: [], uncertain: [...read.keys()] };
   matcher.matchPlaces();
@@ -32,9 +42,9 @@ export function matchItems(
 }
 
 /**
- * Decides whether `next` is a changed copy of `old`, or a new object, which must not inherit its
- * hidden fields. An `id` settles that. Without one, the first field usually identifies an object, so
- * a copy must keep that field and at least half of all.
+ * Decides whether `next` is a modified copy of `old`, or a new object that must not inherit its
+ * hidden fields. An `id` field is the best evidence. Without one, the first field usually
+ * identifies an object, so a copy must keep that field and at least half of all fields unchanged.
  */
 export function compareItems(old: JsonNode, next: JsonNode): 'same' | 'different' | 'uncertain' {
   const fields = [...childrenOf(old)];
@@ -48,9 +58,9 @@ export function compareItems(old: JsonNode, next: JsonNode): 'same' | 'different
 
 class ItemMatcher {
   readonly origins: (number | undefined)[];
-  /** The old items that no new item has been traced to. */
+  /** The old items that no new item has been matched to. */
   readonly #unused: Set<number>;
-  /** The old items that a new item might come from. */
+  /** The old items that a new item might have come from, although no rule could match them. */
   readonly #candidates = new Set<number>();
 
   constructor(
@@ -80,7 +90,8 @@ class ItemMatcher {
     const kept = groupBy(this.#unmatched(), ([, { text }]) => text);
     for (const [text, old] of groupBy(this.#unused, (at) => (read[at] as JsonNode).text)) {
       const equal = kept.get(text) ?? [];
-      // Items that read as equal may be stored differently. Then it matters which ones remain.
+      // Items that decode as equal may be stored differently. If some of them were removed, it is
+      // then unclear which ones remain.
       const isClear =
         equal.length >= old.length || new Set(old.map((at) => stored[at]?.text)).size === 1;
       if (isClear) equal.forEach(([at], n) => this.#match(at, old[n]));
@@ -88,7 +99,10 @@ class ItemMatcher {
     }
   }
 
-  /** Matches by fields such as an ID, whose value only one old item has. */
+  /**
+   * Matches by fields whose value only one old item has. Pairs that share more such fields go
+   * first, and then those that are closer in position.
+   */
   matchUniqueFields(): void {
     const unmatched = this.#unmatched().filter(([, item]) => isContainer(item));
     if (unmatched.length === 0 || this.#unused.size === 0) return;
@@ -104,6 +118,9 @@ class ItemMatcher {
     for (const { at, origin } of pairs) this.#matchIfSimilar(at, origin);
   }
 
+  /**
+   * Whether the matches that moved may be coincidences among items that were all edited in place.
+   */
   mayBeChangedInPlace(): boolean {
     return (
       this.read.length === this.next.length &&
@@ -112,7 +129,10 @@ class ItemMatcher {
     );
   }
 
-  /** Pairs the remaining old and new items that follow the same item, if their numbers are equal. */
+  /**
+   * Pairs the unmatched old and new items that follow the same matched item, if there are equally
+   * many.
+   */
   matchPlaces(): void {
     const { read, next } = this;
     const oldGaps = findGaps(read, (at) => (this.#unused.has(at) ? undefined : at));

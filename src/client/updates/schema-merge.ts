@@ -1,3 +1,11 @@
+// Verifies the three-way JSON merge (json-merge.ts) of a read-modify-write against the codec's
+// schema. A schema is an arbitrary function that may sort items or rename fields, so the merge can
+// be wrong.
+//
+// `next` is the callback's result, and `origin` is the value that it replaces, both as decoded and
+// as stored. The *merge* applies the callback's changes to the stored text. A *plain write* simply
+// encodes `next`, and so loses whatever the schema hides.
+
 import type { JsonPath } from '../lossy-json.js';
 import { cannotPreserve, invalidValue, JsonMerge, type Located } from './json-merge.js';
 import {
@@ -29,8 +37,9 @@ export interface MergeContext {
 export type MergeResult = Pick<JsonMerge, 'text' | 'dropped' | 'specialLeaves'>;
 
 /**
- * Merges a callback's changes into the stored text, and checks what the schema reads from it. A schema
- * is an arbitrary function, so the merge can be wrong, for example if it sorts items or renames fields.
+ * Returns the text to store. That is the merge if the schema decodes it to the intended value, and
+ * otherwise a plain write that keeps as many stored fields as possible. Throws INVALID_ARGUMENT if
+ * the change cannot be stored without altering other data.
  */
 export function mergeForSchema(
   next: JsonNode,
@@ -42,7 +51,7 @@ export function mergeForSchema(
   const result = attempt(() => decode(merge.text));
   if (isSameJson(result, next)) return merge;
 
-  // If the schema leaves its own output unchanged, a plain write shows what readers must get.
+  // If decoding the schema's own output changes nothing, a plain write shows what readers must get.
   const isIdempotent = origins.every(({ read }) =>
     isSameJson(
       attempt(() => decode(read.text)),
@@ -57,14 +66,15 @@ export function mergeForSchema(
     return rewrite({ next, origin, merge, plain, expected, mayUpgrade: true }, decode);
   }
 
-  // Otherwise, as with cents that are read as euros, a plain write would convert fields twice.
+  // Otherwise a plain write would convert fields twice, as with cents that are read as euros. So
+  // check the merge part by part instead.
   const decoded = result ?? decode(merge.text);
   const altered = merge.uncertainParts.find((part) => !contains(decoded, part));
   if (altered) throw cannotPreserve(altered.path, 'the schema converts it');
   const ignored = merge.unstoredChanges.filter((part) => contains(decoded, part));
   if (ignored[0] === undefined) return merge;
 
-  // These changes have had no effect. That is right only if a plain write would ignore them too.
+  // The schema has ignored these changes. That is correct only if it would in a plain write too.
   const expected = attempt(() => decode(encodePlain().text));
   const lost = ignored.filter((part) => !expected || !contains(expected, part));
   if (lost[0] === undefined) return merge;
@@ -87,19 +97,22 @@ interface Rewrite {
   readonly origin: JsonOrigin | undefined;
   readonly merge: JsonMerge;
   readonly plain: JsonMerge;
-  /** What the schema reads from `plain`. */
+  /** What the schema decodes from `plain`. */
   readonly expected: JsonNode;
-  /** Whether untouched fields may be stored as they were read, if the schema needs that. */
+  /** Whether untouched fields may be stored in their decoded form, if the schema requires that. */
   readonly mayUpgrade: boolean;
 }
 
 /**
- * Starts from the plain write, and copies in every top-level field of the merge that does not change
- * what the schema reads. This upgrades a record from an older layout, and keeps its other fields.
+ * Starts from the plain write, and copies in every top-level field of the merge that does not
+ * change the decoded result. This upgrades a record from an older layout while keeping its other
+ * fields.
  */
 function rewrite(given: Rewrite, decode: MergeContext['decode']): MergeResult {
   const { next, origin, merge, plain, expected, mayUpgrade } = given;
   let dropped = merge.dropped;
+  // Called for a part whose stored form is given up. Throws if that would alter a converted value,
+  // and records any hidden field that is dropped.
   const checkReplaced = (path: JsonPath, old: JsonOrigin, replacement: JsonNode | undefined) => {
     const isUpgrade = mayUpgrade && old.read.text === replacement?.text;
     const fieldTexts = new Set(replacement && !isUpgrade ? fieldTextsIn(replacement, path[0]) : []);
@@ -116,7 +129,7 @@ function rewrite(given: Rewrite, decode: MergeContext['decode']): MergeResult {
   let texts = new Map(
     Array.from(childrenOf(parseJsonTree(plain.text)), ([name, { text }]) => [String(name), text]),
   );
-  // Bisects, because most fields can be copied and each try decodes the whole value.
+  // Bisect, because most fields can be copied and each attempt decodes the whole value.
   const copyFields = (fields: readonly [string, string][]): void => {
     const candidate = new Map([...texts, ...fields]);
     const result = attempt(() => decode(objectText(candidate)));
@@ -129,13 +142,15 @@ function rewrite(given: Rewrite, decode: MergeContext['decode']): MergeResult {
     const read = childAt(origin?.read, name);
     if (read)
       checkReplaced([name], { read, stored: childAt(origin?.stored, name) }, childAt(next, name));
-    // If a field changes what is read, the schema knows it, and the callback has left it out.
+    // If a field changes the decoded result, the schema knows it and the callback has removed it.
+    // Only a field that makes decoding fail counts as dropped.
     else if (result === undefined) dropped ??= [name];
   };
   copyFields(Array.from(merged, ([name, { text }]) => [name, text]));
   return { text: objectText(texts), specialLeaves: plain.specialLeaves, dropped };
 }
 
+/** Whether `value` has a part equal to `node` at `path`. */
 function contains(value: JsonNode, { path, node }: Located): boolean {
   return isSameJson(nodeAt(value, path), node);
 }
@@ -145,8 +160,9 @@ function nodeAt(value: JsonNode, path: JsonPath): JsonNode | undefined {
 }
 
 /**
- * Compares what was read from `written` with what is expected. It skips the untouched fields of `next`
- * that are not stored, because a default such as a random ID differs on every read.
+ * Compares `result`, which was decoded from `written`, with `expected`. Skips the fields of `next`
+ * that `written` omits as untouched defaults, because a default such as a random ID differs on
+ * every read.
  */
 function matchesExceptDefaults(
   result?: JsonNode,

@@ -1,3 +1,8 @@
+// Decodes and re-encodes values for every kind of read-modify-write, such as `kv.atomic` and
+// transactions. Decoding and encoding again can lose data, for example fields that a schema does
+// not know. This file ensures that what a callback leaves unchanged keeps its stored form, and that
+// an unchanged value is not written at all.
+
 import { isDeepStrictEqual } from 'node:util';
 import { invalidArgument } from '../../core/errors.js';
 import { checkValue } from '../../core/limits.js';
@@ -15,7 +20,7 @@ export interface Original<V = unknown> {
   readonly codec: Codec<V>;
   readonly key: Uint8Array;
   readonly stored: ValueWithExpiry | undefined;
-  /** The callback may change this object. */
+  /** The decoded value, which the callback may modify in place. */
   readonly value: V | undefined;
   /** Set if the codec is a built-in JSON codec. */
   readonly snapshot?: JsonSnapshot | undefined;
@@ -23,14 +28,11 @@ export interface Original<V = unknown> {
 
 export interface EditOptions extends Lifetime {
   readonly keepTtl?: boolean | undefined;
-  /** Whether an equal copy of the value removes the expiry, as a changed value does. */
+  /** Whether returning an equal copy of the value removes the expiry, as a changed value does. */
   readonly copyRemovesExpiry?: boolean;
 }
 
-/**
- * Decodes values for one run of a callback, and turns its results into writes. Every kind of
- * read-modify-write uses it, so that what the callback leaves alone keeps its stored value.
- */
+/** Decodes values for one run of a callback, and turns the callback's results into writes. */
 export class ValueEditor {
   #json: JsonEditor | undefined;
 
@@ -59,6 +61,7 @@ export class ValueEditor {
     const value = this.#encode(original, next);
     const keepsExpiry = options.keepTtl === true && expires(stored);
     const { ttlMs, expiresAtMs } = keepsExpiry ? (stored as Lifetime) : options;
+    // If the bytes are unchanged, a write is needed only to set or remove an expiry.
     if (stored !== undefined && Buffer.compare(value, stored.value) === 0) {
       const isCopy = options.copyRemovesExpiry === true && !Object.is(next, original.value);
       if (keepsExpiry || !(expires(options) || (isCopy && expires(stored)))) return undefined;
@@ -80,18 +83,22 @@ export class ValueEditor {
   }
 }
 
+/** Whether `lifetime` has an expiry, in either form. */
 export function expires(lifetime: Lifetime | undefined): boolean {
   return (lifetime?.expiresAtMs ?? lifetime?.ttlMs) !== undefined;
 }
 
-/** Decodes a copy, because a codec may return the bytes themselves for the callback to change. */
+/**
+ * Decodes a copy, because a codec may return the bytes themselves, which the callback may modify.
+ */
 function decodeCopy<V>(codec: Codec<V>, bytes: Uint8Array, key: Uint8Array): V {
   return decodeValue(codec, Buffer.from(bytes), key);
 }
 
 /**
- * A codec need not write what it has read. So the callback's changes are the difference between the
- * encodings of its result and of the stored value, decoded again.
+ * Encodes `next` with a codec that is not a built-in JSON codec. Such a codec might not reproduce
+ * the bytes that it decoded. So the stored value is decoded and encoded again as a baseline, and
+ * the callback's changes are the difference from that. If the bytes are JSON, they are merged.
  */
 function encodeWithCustomCodec<V>(
   { codec, key, value }: Original<V>,
@@ -117,7 +124,10 @@ function encodeWithCustomCodec<V>(
   return mergeEncoded({ stored, read, next: encoded }, reencode, strict) ?? encoded;
 }
 
-/** Whether the values are equal, and contain no instance of a class, which could hide a change. */
+/**
+ * Whether the values are equal and contain no class instance, whose private state could hide a
+ * change.
+ */
 function isEqualData(a: unknown, b: unknown): boolean {
   try {
     return isDeepStrictEqual(a, b) && isDeepStrictEqual(a, structuredClone(b));

@@ -1,3 +1,5 @@
+// Implements `kv.cached`: an in-memory copy of a key range that a watch keeps up to date.
+
 import { KvError, messageOf } from '../../core/errors.js';
 import { decodeText } from '../codec.js';
 import { keyBytes } from '../keys.js';
@@ -10,29 +12,48 @@ import { checkFlag, checkFunction, checkInteger, isObject } from '../requests/re
 import type { Cached, CachedOptions, PutChange, WatchChange } from './change.js';
 
 /**
- * Reads hide a value as soon as the local clock says that it has expired, and `onChange` must agree
- * with them. So the copy checks this often. A timer set for the moment would miss a jump of the clock.
+ * How often the copy checks for expired values. Reads hide a value as soon as the local clock
+ * passes its expiry, and `onChange` must agree with them. A timer set for the exact expiry would
+ * miss a clock jump.
  */
 const SWEEP_MS = 100;
 const MAX_START_MS = 86_400_000;
 
 interface Held<V> {
-  /** The value to serve. Undefined if the stored one is undecodable and no good one came before. */
+  /**
+   * The encoded value to serve. Undefined if the stored value is undecodable and no valid one
+   * preceded it.
+   */
   readonly bytes: Uint8Array | undefined;
-  /** When the local clock hides the value. With `serveStale` it never does. */
+  /**
+   * The local time from which the value is hidden. Undefined if it has no TTL or `serveStale` is
+   * set.
+   */
   readonly expiresAtMs: number | undefined;
-  /** The stored value, if it was reported to `onError`. Renewals and resets deliver it again. */
+  /**
+   * The stored value, if it was reported to `onError`. This avoids a second report when a renewal
+   * or reset delivers it again.
+   */
   readonly undecodable?: Uint8Array;
-  /** Whether `onChange` was last told that the key has a value. After an expiry, true until the next sweep. */
+  /**
+   * Whether the key has a value as far as `onChange` knows. After an expiry, it stays true until
+   * the next sweep.
+   */
   isKnown: boolean;
-  /** The value, unless it is an object. A caller that changed an object would change the copy. */
+  /**
+   * The decoded value, if it is a primitive. Objects are not cached, because a caller could modify
+   * them.
+   */
   decoded?: V;
 }
 
 type Settings<V> = Pick<CachedOptions<V>, 'serveStale' | 'onChange' | 'onError'>;
 type Changes = AsyncIterableIterator<WatchChange<Uint8Array>>;
 
-/** Resolves when the copy is complete. `kv` has the keys of `parts`. */
+/**
+ * Starts a cached copy, and resolves once its initial load is complete. `kv` is a raw-bytes view of
+ * the keyspace that `deps` describes.
+ */
 export async function cachedOf<V>(
   kv: Kv<Uint8Array>,
   parts: KeyspaceParts<V>,
@@ -63,13 +84,16 @@ export async function cachedOf<V>(
 class Cache<V> implements Cached<V> {
   resolved = 0;
   /**
-   * The local clock may be ahead for a while. So a value that has expired is only hidden, until the
-   * watch reports its expiry.
+   * The local clock may be temporarily ahead, so an expired value is only hidden. It is removed
+   * when the watch reports its expiry.
    */
   #entries = new Map<string, Held<V>>();
   /** A sweep before this time would find nothing to do. */
   #sweepAtMs = Infinity;
-  /** Why the copy has ended, unless that was by `close`. */
+  /**
+   * The error that reads throw after the copy has stopped. Undefined if it is running or was
+   * stopped by `close`.
+   */
   #failure: KvError | undefined;
   readonly #ended = guardedController();
   readonly #changes: Changes;
@@ -82,6 +106,10 @@ class Cache<V> implements Cached<V> {
     this.#settings = settings;
   }
 
+  /**
+   * Applies the watch's events until it ends. Calls `onResolved` at each `resolved` event, the
+   * first of which completes the initial load.
+   */
   async follow(onResolved: () => void): Promise<void> {
     // After a reset, readers keep the old map until the new one is complete.
     let entries = new Map<string, Held<V>>();
@@ -103,6 +131,8 @@ class Cache<V> implements Cached<V> {
           const key = decodeText(change.key);
           if (key === undefined) continue;
           const held = change.type === 'put' ? this.#accept(key, change, entries) : undefined;
+          // Drop an expired entry first, so that `onChange` learns of the expiry before the new
+          // value.
           if (!this.#alive(entries.get(key))) this.#set(entries, key, undefined);
           this.#set(entries, key, held);
         }
@@ -169,7 +199,7 @@ class Cache<V> implements Cached<V> {
     return decodeValue(codec, Buffer.from(bytes), keyBytes(prefix, key));
   }
 
-  /** Returns what to hold for a put, and reports an undecodable value to `onError`. */
+  /** Builds the entry for a put, and reports an undecodable value to `onError`. */
   #accept(key: string, put: PutChange<Uint8Array>, entries: Map<string, Held<V>>): Held<V> {
     const { serveStale, onError } = this.#settings;
     // With `serveStale`, only the watch's `expire` event removes a value. It follows `resolved`.
@@ -189,6 +219,10 @@ class Cache<V> implements Cached<V> {
     return { bytes: put.value, expiresAtMs, isKnown: false };
   }
 
+  /**
+   * Switches readers to a fully loaded map. Except after the initial load, reports the differences
+   * to `onChange`.
+   */
   #replaceAll(entries: Map<string, Held<V>>, isStart: boolean): void {
     const before = this.#entries;
     this.#entries = entries;
@@ -209,7 +243,10 @@ class Cache<V> implements Cached<V> {
     if (entries === this.#entries) this.#tell(key, before);
   }
 
-  /** Calls `onChange` if the key no longer holds what it held before. Does not wait for it. */
+  /**
+   * Calls `onChange` if the key's visible value differs from `before`. Does not wait for the
+   * callback.
+   */
   #tell(key: string, before: Held<V> | undefined): void {
     const { onChange } = this.#settings;
     if (onChange === undefined || this.signal.aborted) return;
@@ -227,6 +264,7 @@ class Cache<V> implements Cached<V> {
     return held.expiresAtMs > this.#parts.connection.wallMs() ? held : undefined;
   }
 
+  /** Calls `onChange` for values that the local clock has hidden or made visible again. */
   #sweep(): void {
     const nowMs = this.#parts.connection.wallMs();
     if (nowMs < this.#sweepAtMs) return;
@@ -237,7 +275,10 @@ class Cache<V> implements Cached<V> {
     });
   }
 
-  /** A hidden value needs every sweep, since a correction of the clock would bring it back. */
+  /**
+   * Ensures that a sweep runs when this entry expires. A hidden value is checked by every sweep,
+   * because a clock correction would bring it back.
+   */
   #sweepInTimeFor({ expiresAtMs = Infinity }: Held<V>, nowMs: number): void {
     this.#sweepAtMs = Math.min(this.#sweepAtMs, expiresAtMs > nowMs ? expiresAtMs : 0);
   }

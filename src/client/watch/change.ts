@@ -1,3 +1,5 @@
+// The public options and event types of `kv.watch` and `kv.cached`.
+
 import type { KvError } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 import type { Entry, Key } from '../options.js';
@@ -33,7 +35,7 @@ export interface ExpiryWatchOptions extends WatchOptions {
   readonly expiry: boolean | undefined;
 }
 
-/** What a watch with any options delivers. */
+/** Any event that a watch can deliver, including those that require the `expiry` option. */
 export type WatchChange<V> = Change<V> | ExpireChange;
 
 /** An event delivered by a watch. */

@@ -1,3 +1,7 @@
+// Converts the pages of records that a watch receives from nodes into the events that the
+// application sees. It decodes values, drops duplicates, attaches resume tokens, and adds `reset`,
+// `expire` and `resolved` events.
+
 import { changedOf, expiryOf, isTombstone, versionOf } from '../../core/records/record.js';
 import { compareVersions, higherVersion, type Version } from '../../core/records/version.js';
 import { nameOfKey } from '../../core/watch/range-table.js';
@@ -10,11 +14,16 @@ import { Expiries } from './expiries.js';
 import type { FeedPage } from './feed.js';
 import { ownKey } from '../keys.js';
 
-/** Repeats are dropped for at least this many keys that changed last, and at most twice as many. */
+/**
+ * Duplicates are dropped for at least this many recently changed keys, and at most twice as many.
+ */
 const REMEMBERED = 16_384;
-/** A `resolved` is delivered when it is this much later than the last one. */
+/**
+ * The resolved timestamp must advance by this much before another `resolved` event is delivered.
+ */
 const RESOLVED_STEP_MS = 500;
 
+/** A put, delete or expire event. */
 class KeyChange {
   declare readonly keyText: string;
   declare value?: unknown;
@@ -30,8 +39,9 @@ class KeyChange {
   }
 }
 
-/** Turns the pages of a watch into what its user gets. */
+/** Holds the decoding state of one watch. */
 export class Changes<V> {
+  // Two generations of delivered versions. When `#recent` is full, it replaces `#earlier`.
   #recent = new Delivered();
   #earlier = new Delivered();
   #resolvedMs = 0;
@@ -44,8 +54,9 @@ export class Changes<V> {
   }
 
   /**
-   * A page has one token. Only its last change may carry it, and the others carry that of the page
-   * before: whoever continues from those gets repeats, but misses nothing.
+   * Returns the events for a page. Only the last change may carry the page's resume token. The
+   * others carry the previous page's token, so resuming from one of them causes duplicates but
+   * misses nothing.
    */
   of({ reset, records, before, after, resolvedMs: atMs }: FeedPage): WatchChange<V>[] {
     const changes: WatchChange<V>[] = [];
@@ -64,7 +75,7 @@ export class Changes<V> {
       last = change;
     }
     if (last !== undefined) last.token = after();
-    // If the clocks were set back, the last time must not hold back all later ones.
+    // If the clocks were set back, the last resolved timestamp must not suppress all later ones.
     if (this.#resolvedMs > this.parts.connection.wallMs() + RESOLVED_STEP_MS) this.#resolvedMs = 0;
     if (atMs >= this.#resolvedMs + RESOLVED_STEP_MS) {
       this.#resolvedMs = atMs;
@@ -79,9 +90,10 @@ export class Changes<V> {
     return changes;
   }
 
-  /** Undefined for a repeat. */
+  /** Returns the change for a record, or undefined if it was already delivered. */
   #changeOf({ key, record, fields }: ScannedRecord, token: string): KeyChange | undefined {
-    // As after a get, later versions of this connection must be above all that it has read.
+    // As after a get, this connection's later writes must have higher versions than everything it
+    // has read.
     this.parts.connection.observe(fields?.version ?? versionOf(record));
     const name = nameOfKey(key);
     const known = this.#recent.get(name) ?? this.#earlier.get(name);
@@ -106,7 +118,8 @@ export class Changes<V> {
     try {
       change.value = fields && decodeValue(this.parts.codec, fields.value, key);
     } catch (error) {
-      // If the watch threw, one bad value would end it again after every restart.
+      // Defer the error until `value` is read. If the watch threw, one bad value would end it again
+      // after every restart.
       setUndecodable(change, error);
     }
     return change;

@@ -6,11 +6,12 @@ interface Delivery {
 }
 
 /**
- * The last change that a watch has delivered of each key. It keeps them as numbers in one array:
- * the garbage collector would spend much time on copying an object for each.
+ * Remembers the last change that a watch delivered for each key, so that the watch can drop
+ * duplicates. Each change is stored as five numbers in one flat array, because the garbage
+ * collector would spend much time copying an object per key.
  */
 export class Delivered {
-  /** By the name of the key: where its numbers begin. */
+  /** Maps each key to the index of its first number in `#numbers`. */
   readonly #starts = new Map<string, number>();
   readonly #numbers: number[] = [];
 

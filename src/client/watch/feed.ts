@@ -1,3 +1,7 @@
+// Fetches the pages of one watch and merges them into one sequence. The watch's partitions are
+// divided into parts, and each part is served by one replica, its feeder. The watch's resume token
+// is the tokens of all parts, joined with dots.
+
 import { Cancellation } from '../../core/cancellation.js';
 import { isSubset, overlap, without, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { invalidArgument } from '../../core/errors.js';
@@ -9,39 +13,59 @@ import type { WatchPart, WatchPlan, WatchStep } from './watch-part.js';
 import { watchesOf } from './watches.js';
 
 export interface FeedPage {
+  /**
+   * Whether the consumer must discard its state, because all keys are about to be delivered again.
+   */
   readonly reset: boolean;
   readonly records: readonly ScannedRecord[];
-  /** The tokens of the whole watch before and after this page. Encoded only if they are used. */
+  /**
+   * Return the resume token of the whole watch before and after this page. Tokens are encoded
+   * lazily.
+   */
   readonly before: () => string;
   readonly after: () => string;
-  /** The lowest of all parts; 0 if one has none yet. */
+  /** The lowest resolved timestamp of all parts, or 0 if a part has none yet. */
   readonly resolvedMs: number;
 }
 
-/** Where the next step of a part comes from: a call of its own, or a subscription. */
+/**
+ * Provides the next result for a part: either its own call, or a subscription to a poll that
+ * several watches share.
+ */
 interface Source {
-  /** Only after the source has reported that it is ready. Throws if the watch cannot go on. */
+  /**
+   * May be called only after the source has reported that it is ready. Throws if the watch cannot
+   * continue.
+   */
   take(): WatchStep;
   abort(): void;
-  /** For a subscription without changes: how far its group has come. */
+  /**
+   * For a subscription with no changes to deliver: the part's state, advanced to the progress of
+   * the shared poll.
+   */
   readonly idlePart?: WatchPart | undefined;
 }
 
 /**
- * The pages of one watch. It begins as one part with all partitions. A part is split when the node
- * that is to feed it has only some of them. Each part has one page in flight or ready, so a slow
- * consumer makes no queue grow.
+ * A watch starts as one part that covers all its partitions. A part is split when its chosen feeder
+ * stores only some of them. Each part has at most one page in flight or ready, so a slow consumer
+ * causes no buffering.
  */
 export class Feed {
   readonly #ready: Source[] = [];
   #onReady: (() => void) | undefined;
   readonly #parts = new Map<Source, WatchPart>();
   #fromNow: boolean;
-  /** A `reset` waits for the first page, so that no cache is emptied while the cluster is away. */
+  /**
+   * A `reset` is delayed until the first page arrives, so that no cache is emptied while the
+   * cluster is unreachable.
+   */
   #needsReset = false;
   #token: () => string;
 
-  /** Throws INVALID_ARGUMENT if `from` is no token of these keys. */
+  /**
+   * Throws INVALID_ARGUMENT if `from` is not 'now', 'everything' or a resume token for these keys.
+   */
   constructor(
     private readonly connection: Connection,
     private plan: WatchPlan,
@@ -49,7 +73,8 @@ export class Feed {
   ) {
     this.#fromNow = from === 'now';
     const parts = from === 'now' || from === 'everything' ? undefined : this.#parse(from);
-    // Half of a first page may have been delivered. A new scan would not tell of deletes since.
+    // A token without positions may come from the middle of the first page. A new scan would not
+    // report keys deleted since then, so start over with a reset.
     if (parts?.every(({ cursor }) => cursor.positions.size > 0) === true) {
       for (const part of parts) this.#ask(part);
     } else this.#begin();
@@ -57,7 +82,7 @@ export class Feed {
     connection.onReplaced.add(this.#reset);
   }
 
-  /** Undefined once the feed is aborted. */
+  /** Waits for the next page of any part. Returns undefined once the feed is aborted. */
   async next(): Promise<FeedPage | undefined> {
     while (this.#parts.size > 0) {
       const ready = this.#ready.shift();
@@ -79,7 +104,10 @@ export class Feed {
     this.#cancelCalls();
   }
 
-  /** Begins anew with all keys, in the cluster that the connection has now. */
+  /**
+   * Restarts the watch from all existing keys, in the cluster that the connection is now attached
+   * to.
+   */
   readonly #reset = (): void => {
     this.#cancelCalls();
     this.plan = { ...this.plan, clusterId: this.connection.view().id };
@@ -95,12 +123,17 @@ export class Feed {
     this.#onReady?.();
   }
 
+  /**
+   * Consumes a ready source's result and requests what follows. Returns undefined if the result was
+   * not a page.
+   */
   #take(source: Source): FeedPage | undefined {
     const part = this.#parts.get(source);
     if (part === undefined) return undefined;
     const step = source.take();
     if (step.kind === 'page') {
-      // A time from a clock that is ahead would claim writes that are yet to come.
+      // Cap the timestamp, because one from a clock that is ahead would cover writes that have not
+      // happened yet.
       const atMs = Math.min(step.next.resolvedMs, Math.floor(this.connection.wallMs()));
       const next = atMs === step.next.resolvedMs ? step.next : { ...step.next, resolvedMs: atMs };
       if (part.mode === 'grouped' && next.mode === 'grouped') this.#parts.set(source, next);
@@ -139,13 +172,18 @@ export class Feed {
     this.#ask({ mode: 'starting', cursor, resolvedMs: 0 });
   }
 
+  /**
+   * Requests a part's next page, through its feeder's shared poll if the part is grouped and
+   * otherwise with its own call.
+   */
   #ask(part: WatchPart): void {
     const { mode, feeder } = part;
     if (mode !== 'grouped' || feeder === undefined) return this.#call(part);
     const source: Source | undefined = watchesOf(this.connection)
       .on(feeder)
       .subscribe(this.plan, part, (reason) => {
-        // Every page collects the progress of all parts, so only the first has to wake the watch.
+        // Every page collects the progress of all parts, so only the first part needs to wake the
+        // watch for mere progress.
         if (reason === 'changed' || source === this.#parts.keys().next().value)
           this.#markReady(source as Source);
       });
@@ -190,7 +228,10 @@ export class Feed {
         .join('.'));
   }
 
-  /** The parts must have each partition once: a token that was cut short would lose keys. */
+  /**
+   * Parses a resume token. Its parts must cover each partition exactly once, because a truncated
+   * token would lose keys.
+   */
   #parse(text: string): WatchPart[] {
     let left = this.plan.partitions;
     const parts = text.split('.').map((piece): WatchPart => {

@@ -1,16 +1,25 @@
+// Decides when a connection's watches fail over from their feeder, the replica that serves them.
+
 import { nodeHashOf, type Cursor } from '../../core/watch/resume-token.js';
 import type { Connection } from '../connection.js';
 import type { NodeState } from '../routing/node-state.js';
 
-/** With the time to notice the lag, watches leave a silent node within a second. */
+/**
+ * How long a feeder may lag without sending a page. Including the time to detect the lag, watches
+ * leave an unresponsive node within a second.
+ */
 const PATIENCE_MS = 500;
 
 /**
- * Decides when watches leave a feeder that lags. Lag alone is not enough: the node that serves
- * thousands of watches is slower than its idle peers, and so would be the next one.
+ * Tracks the health of one feeder. Lag alone does not justify a failover: a node that serves
+ * thousands of watches is slower than its idle peers, and the next feeder would be too. The node
+ * must also have stopped sending pages.
  */
 export class FeederHealth {
-  /** When the node was first found to lag after its last page; Infinity if it was not. */
+  /**
+   * When the node was first found to lag after its last page, or Infinity if it has not lagged
+   * since.
+   */
   #laggingSinceMs = Infinity;
   #notedLagAtMs = -Infinity;
 
@@ -23,17 +32,21 @@ export class FeederHealth {
     this.#laggingSinceMs = Infinity;
   }
 
-  /** Notes that the node lags. Returns whether it has also sent no page for too long. */
+  /** Records that the node is lagging. Returns whether it has also sent no page for too long. */
   noteLag(): boolean {
     const nowMs = this.connection.nowMs();
-    // A lasting lag is noted at every heartbeat. After a gap, this is a new one, or this process was blocked.
+    // Continuous lag is recorded at every heartbeat. A gap means that this is a new episode, or
+    // that this process was blocked.
     const isContinued = nowMs - this.#notedLagAtMs < PATIENCE_MS;
     this.#laggingSinceMs = isContinued ? Math.min(this.#laggingSinceMs, nowMs) : nowMs;
     this.#notedLagAtMs = nowMs;
     return nowMs - this.#laggingSinceMs >= PATIENCE_MS;
   }
 
-  /** Whether a healthy node could continue from this cursor. If not, leaving means a reset. */
+  /**
+   * Returns whether another healthy node could resume from this cursor. If none can, a failover
+   * would reset the watch.
+   */
   hasSuccessor({ positions }: Cursor): boolean {
     const nowMs = this.connection.nowMs();
     return this.connection.map.nodes.some(

@@ -1,3 +1,8 @@
+// The state that a connection's watches share for one feeder, a replica that serves watches. It
+// limits how many watches start on the node at once, and holds the shared polls of the watch
+// groups, which are the watches that have caught up. A part is the subset of a watch's partitions
+// that one feeder serves.
+
 import type { CallSignal } from '../../core/cancellation.js';
 import { Window, type Ticket } from '../../core/load/window.js';
 import { nameOfKey } from '../../core/watch/range-table.js';
@@ -11,8 +16,9 @@ import type { NotifyWatch, Subscription } from './subscription.js';
 import { WAIT_MS, type WatchPart, type WatchPlan } from './watch-part.js';
 
 /**
- * The calls of starting watches in flight to one node. In place of bytes, the window counts the keys
- * that they may scan: a fraction of what a replica lets wait, so that other clients can still scan.
+ * Limits the calls that starting watches have in flight to one node. Here `bytes` counts the keys
+ * that they may scan. The limit is a fraction of what a replica will queue, so that other clients
+ * can still scan.
  */
 const START_WINDOW = { calls: 64, bytes: 4_096 };
 const CANCELLED: NodeFailure = {
@@ -22,14 +28,19 @@ const CANCELLED: NodeFailure = {
   message: 'the call was cancelled',
 };
 
-/** What the watches of one connection share on one node. */
 export class FeederState {
-  /** Breaks ties between nodes, so that the watches of a connection gather on few of them. */
+  /**
+   * A random number that breaks ties between nodes, so that a connection's watches gather on few of
+   * them.
+   */
   readonly rank: number;
   readonly health: FeederHealth;
   readonly #polls = new Map<string, SharedPoll>();
   readonly #window = new Window(START_WINDOW);
-  /** Recent STALE answers. After a restart, all watches of a group ask for the same position. */
+  /**
+   * Caches recent STALE responses by position. After the node restarts, all watches of a group
+   * request the same lost position.
+   */
   readonly #stale = new Map<string, NodeFailure>();
   #staleUntilMs = 0;
 
@@ -41,7 +52,10 @@ export class FeederState {
     this.health = new FeederHealth(connection, node);
   }
 
-  /** Undefined if the part has no position here, because another node has taken the address. */
+  /**
+   * Adds a part to its watch group. Returns undefined if the part has no position on this node,
+   * which happens if another node has taken over the address.
+   */
   subscribe(plan: WatchPlan, part: WatchPart, notify: NotifyWatch): Subscription | undefined {
     const start = part.cursor.positions.get(nodeHashOf(this.node.name));
     if (start === undefined) return undefined;
@@ -55,8 +69,9 @@ export class FeederState {
   }
 
   /**
-   * Sends a call that does not wait for changes, once the window has room for it. If by then the part
-   * can join a group, no call is made: the group finds what all its new parts have missed in one pass.
+   * Sends a call that does not wait for changes, once the window has capacity for it. If the part
+   * can join a watch group by then, returns 'join' without a call, because the group finds what all
+   * its new parts have missed in one pass.
    */
   async askInTurn(
     plan: WatchPlan,
@@ -113,7 +128,7 @@ export class FeederState {
   }
 }
 
-/** Watches can share a poll if this name is the same. */
+/** Returns the name of a watch's group. Watches with the same name can share a poll. */
 function groupNameOf({ clusterId, level, keysOnly }: WatchPlan): string {
   return `${clusterId} ${level} ${keysOnly}`;
 }

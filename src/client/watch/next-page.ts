@@ -1,3 +1,8 @@
+// Fetches one page for a watch with a call of its own, failing over between replicas as needed. It
+// works on a part: the subset of a watch's partitions that one replica, the feeder, serves. The
+// part's cursor holds a position for each replica that can resume it, and a replica that has
+// discarded that position responds with STALE.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import type { Cancellation } from '../../core/cancellation.js';
 import {
@@ -30,14 +35,22 @@ import {
 } from './watch-part.js';
 import { watchesOf } from './watches.js';
 
-/** Before a watch resets, the nodes that could continue it get this long to come back. */
+/**
+ * How long the nodes that could resume a watch have to become reachable before the watch resets.
+ */
 const RESET_DELAY_MS = 5_000;
-/** Replicas admit scans by their limit. Most ranges are small, so a low one lets more start at once. */
+/**
+ * Replicas admit scans according to their limit. Most ranges are small, so a low limit lets more
+ * watches start at once.
+ */
 const FIRST_PAGE_SIZE = 64;
-/** Failures that no other node and no later attempt can cure. */
+/** Errors that neither another node nor a later attempt can fix. */
 const FINAL = new Set<string>(['INVALID_ARGUMENT', 'FORBIDDEN', 'UNAUTHENTICATED']);
 
-/** Asks node after node for the next page of a part. Rejects when `signal` fires. */
+/**
+ * Tries one node after another until it gets the part's next page, or finds that the part must be
+ * split or the watch reset. Rejects when `signal` fires.
+ */
 export function nextPage(
   connection: Connection,
   plan: WatchPlan,
@@ -53,9 +66,12 @@ export function nextPage(
 
 const ENDLESS = { zone: '', timeoutMs: Infinity };
 
-/** Only some nodes can continue a watch, so a {@link Search} chooses them and takes their refusals. */
+/**
+ * The retry loop for one page. Only some nodes can resume a watch, so a {@link FeederSearch}
+ * chooses the nodes and tracks their failures.
+ */
 class WatchPage extends PageAttempts<WatchStep> {
-  /** Not needed while the feeder answers. */
+  /** Undefined as long as the current feeder responds. */
   #search: Search | undefined;
   #hasFailed = false;
 
@@ -80,6 +96,10 @@ class WatchPage extends PageAttempts<WatchStep> {
     }
   };
 
+  /**
+   * Called when a backoff ends. The retry then waits for the retry budget that the connection's
+   * watches share.
+   */
   override wake(): void {
     watchesOf(this.connection).retries.add(this.#retry);
   }
@@ -136,7 +156,10 @@ class WatchPage extends PageAttempts<WatchStep> {
     if (request.waitMs === 0) watchesOf(connection).retries.noteSuccess();
   }
 
-  /** A part that has left its group stays alone until a poll finds no changes. */
+  /**
+   * Chooses how the part fetches its next page. A part that has left its watch group keeps polling
+   * alone until a poll finds no changes.
+   */
   #modeAfter(feeder: NodeState, cursor: Cursor, records: number): WatchPart['mode'] {
     if (cursor.scan !== undefined) return 'starting';
     const isBusy = records >= (this.part.mode === 'alone' ? 1 : PAGE_SIZE);
@@ -146,7 +169,8 @@ class WatchPage extends PageAttempts<WatchStep> {
   #failed(node: NodeState, code: string): void {
     const { connection } = this;
     this.#search ??= new Search(connection, this.part);
-    // The first STALE of a node is progress: it is healthy, and the search has one candidate less.
+    // A node's first STALE counts as progress: the node is healthy, and the search has one
+    // candidate fewer.
     const isProgress = code === 'STALE' && !this.#search.wasRefusedBy(node);
     if (isProgress) watchesOf(connection).retries.noteSuccess();
     if (this.#search.failed(node, code)) return this.done({ kind: 'forgotten' });
@@ -179,14 +203,15 @@ class WatchPage extends PageAttempts<WatchStep> {
   }
 }
 
-/** The search for a node that can feed a part. */
+/** Chooses a feeder for a part, and decides when no node can resume it. */
 class Search {
+  /** Ranks the nodes that have failed. The most recent failure has the highest number. */
   readonly #failures: Map<string, number>;
-  /** The member list by which nodes are chosen. */
+  /** The handshake message whose member list is used to choose nodes. */
   readonly welcome: Welcome;
-  /** The replicas of the part, with its partitions that they have. */
+  /** The replicas by node id, each with the part's partitions that it stores. */
   readonly #replicas = new Map<string, Replica>();
-  /** The nodes whose last answer was STALE or NOT_SUPPORTED. */
+  /** The nodes whose last response was STALE or NOT_SUPPORTED, with that code. */
   readonly #refusals = new Map<string, string>();
   #resetAtMs = Infinity;
   #refusedSinceMs: number | undefined;
@@ -204,7 +229,10 @@ class Search {
     }
   }
 
-  /** Undefined if `feeder` has all partitions of the part. */
+  /**
+   * Returns the split that `feeder` requires, or undefined if it stores all of the part's
+   * partitions.
+   */
   splitFor(feeder: NodeState): WatchStep | undefined {
     const partitions = this.#heldBy(feeder);
     if (isSubset(this.part.cursor.partitions, partitions)) return undefined;
@@ -219,7 +247,10 @@ class Search {
     return this.#refusals.has(name);
   }
 
-  /** Throws if nodes have refused the identity for `timeoutMs`. A revoked name would wait for ever. */
+  /**
+   * Throws if the nodes have rejected the client's identity for `timeoutMs`. Otherwise a revoked
+   * client would wait forever.
+   */
   checkIdentity(timeoutMs: number): void {
     const { connection } = this;
     const code = connection.unreachableCode();
@@ -232,7 +263,10 @@ class Search {
     throw new KvError(code, `no node is connected: ${connection.unreachable()}`);
   }
 
-  /** Chance decides between equally good nodes: per connection if they share polls, else per watch. */
+  /**
+   * Returns the best connected replica. Ties are broken at random: per connection if the node
+   * supports shared polls, and otherwise per watch.
+   */
   best(): NodeState | undefined {
     const nowMs = this.connection.nowMs();
     const ranked = this.connection.map.nodes
@@ -258,7 +292,10 @@ class Search {
     return ranked[0]?.node;
   }
 
-  /** Returns whether the watch must begin anew. Throws if no node supports watches. */
+  /**
+   * Records a node's failure, and returns whether the watch must reset. Throws if no node supports
+   * watches.
+   */
   failed({ name }: NodeState, code: string): boolean {
     this.#failures.set(name, Math.max(0, ...this.#failures.values()) + 1);
     this.#refusals.delete(name);
@@ -270,10 +307,14 @@ class Search {
     const replicas = [...this.#replicas.keys()];
     const hasBegun = this.part.cursor.positions.size > 0;
     if (code === 'STALE') {
+      // Reset once every node with a position has refused, or the time to wait for them has
+      // elapsed.
       return (
         hasBegun && (isOver || replicas.every((id) => this.#refusals.has(id) || !this.#isNamed(id)))
       );
     }
+    // NOT_SUPPORTED is final if all replicas report it. After the delay, a watch that has not
+    // started counts only the nodes that it has tried.
     const counted = isOver && !hasBegun ? [...this.#failures.keys()] : replicas;
     if (counted.some((id) => this.#refusals.get(id) !== code)) return false;
     throw new KvError(code, `The release on ${counted.join(', ')} has no watches.`, {

@@ -1,3 +1,6 @@
+// Rate-limits the retries of a connection's watches with a token bucket, which is refilled by a
+// timer and by successful calls.
+
 import type { Timers } from '../../io/ports/timers.js';
 
 /** While nothing succeeds, the watches of a connection retry 500 times per second in total. */
@@ -7,8 +10,8 @@ const RETRIES_PER_INTERVAL = 25;
 const RETRIES_PER_SUCCESS = 2;
 
 /**
- * The retry budget of watches. It is separate from that of requests, because all watches of a node
- * fail at once and would leave nothing for those.
+ * The retry budget of watches. It is separate from the budget of ordinary requests, because all
+ * watches on a node fail at once and would exhaust that one.
  */
 export class RetryQueue {
   readonly #waiting = new Set<() => void>();

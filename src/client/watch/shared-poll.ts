@@ -1,3 +1,8 @@
+// The client side of a watch group: the watches of one connection that have caught up on the same
+// replica (their feeder) and share one long poll. Each subscribes with a part, the subset of its
+// partitions that this feeder serves. A position is an offset in the feeder's list of recently
+// changed keys.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { Cancellation } from '../../core/cancellation.js';
 import { allPartitions, hasPartition, isSubset } from '../../core/cluster/partition-set.js';
@@ -33,17 +38,23 @@ import {
   type WatchPlan,
 } from './watch-part.js';
 
-/** Keeps a poll well below the message limit, even if its ranges have the longest keys. */
+/**
+ * Limits the ranges that one poll adds. This keeps it well below the message size limit, even with
+ * the longest keys.
+ */
 const ADDED_PER_POLL = 256;
-/** Idle watches learn of progress in slices of this size, so that changes need not wait for all. */
+/**
+ * Idle watches are notified of progress in batches of this size per event loop turn, so that
+ * changes need not wait for all of them.
+ */
 const NOTIFIED_PER_TURN = 32;
 const ALONE: Exit = { mode: 'alone' };
 const START_AGAIN: Exit = { mode: 'starting' };
 
 /**
- * The client's side of a watch group: one poll after another, for all parts that follow the
- * same feeder. It handles only the normal case. After any problem a part leaves with its own cursor,
- * and `next-page.ts` continues from there. See coordinator/watch/README.md.
+ * Sends one poll after another, and distributes the returned records to the subscriptions. It
+ * handles only the normal case. After any problem, a part leaves the group with its own cursor, and
+ * `next-page.ts` continues from there. See coordinator/watch/README.md.
  */
 export class SharedPoll {
   progress: GroupProgress = {
@@ -58,18 +69,23 @@ export class SharedPoll {
   readonly #subscriptions = new Set<Subscription>();
   /** The subscriptions that have been sent to the feeder. */
   readonly #table = new RangeTable<Subscription>();
-  /** What the next poll tells the feeder. */
+  /** The membership changes that the next poll sends to the feeder. */
   readonly #toAdd = new Set<Subscription>();
   readonly #toRemove: number[] = [];
   readonly #ended = new Cancellation();
   #nextId = 0;
+  /** The position that the group has reached. */
   #position = 0;
-  /** The cursor of the last page. It has the partitions of all subscriptions. */
+  /** The cursor of the last page. It covers the partitions of all subscriptions. */
   #served: Cursor | undefined;
-  /** Whether the last page ended before `#position`, because new subscriptions had missed so much. */
+  /**
+   * Whether the last page ended before `#position`, because new subscriptions had more than a page
+   * to catch up on.
+   */
   #hasFallenShort = false;
   /** The poll in flight, if it may wait on the feeder and has not been interrupted. */
   #waiting: GroupUpdate | undefined;
+  /** When idle watches are next notified of progress. */
   #notifyAtMs: number;
 
   /** All subscriptions have the cluster, level and `keysOnly` of `plan`. */
@@ -120,8 +136,9 @@ export class SharedPoll {
   }
 
   /**
-   * Asks the feeder to answer the poll in flight now. Cancelling it would discard its reads, so a
-   * steady stream of new watches could starve the others. If this call fails, the wait runs out.
+   * Asks the feeder to respond to the poll in flight now. Canceling the poll would discard its
+   * reads, so a steady stream of new watches could starve the others. If this call fails, the poll
+   * simply waits until its time is up.
    */
   #interrupt(): void {
     if (this.#waiting === undefined) return;
@@ -168,7 +185,10 @@ export class SharedPoll {
     };
   }
 
-  /** Repeats a poll that is refused as overload for a while: a call for each watch would cost more. */
+  /**
+   * Sends a poll. After OVERLOADED it retries for a while, because a separate call for each watch
+   * would cause even more load.
+   */
   async #poll(update: GroupUpdate): Promise<PageAnswer> {
     const { connection, feeder, health } = this;
     const giveUpAtMs = connection.nowMs() + HUNG_MS;
@@ -213,6 +233,7 @@ export class SharedPoll {
     };
   }
 
+  /** Verifies a page, distributes its records, and advances the group's progress. */
   #accept(answer: NodePage, sequence: number, added: readonly Subscription[]): void {
     const { group, token, resolvedMs = 0 } = answer;
     const page = verifiedPage(answer, this.plan.keysOnly);
@@ -229,13 +250,14 @@ export class SharedPoll {
     )
       return this.#dissolve('RECORD_CORRUPT');
 
-    // Subscriptions that do not get this page must leave before the progress moves past it.
+    // Subscriptions that do not receive this page must leave before the progress moves past it.
     for (const one of added) if (group.refused.includes(one.id)) one.leave(ALONE);
     this.#distribute(page.records, group, sequence);
     this.progress = {
       sequence,
       positions: cursor.positions,
-      // A time from a clock that is ahead would claim writes that are yet to come.
+      // Cap the timestamp, because one from a clock that is ahead would cover writes that have not
+      // happened yet.
       resolvedMs: Math.min(resolvedMs, Math.floor(this.connection.wallMs())),
       replicas: this.#replicas(),
       parts: new Map(),
@@ -245,16 +267,20 @@ export class SharedPoll {
     this.#hasFallenShort = reached < this.#position;
     this.#position = Math.max(this.#position, reached);
 
-    // The range of this key is busy or cannot be read. It must not hold up the others.
+    // The page stopped at a key whose range is busy or unreadable. The watches of that key must not
+    // hold up the others.
     if (group.stoppedAt.length > 0) this.#forEachWith(group.stoppedAt, (one) => one.leave(ALONE));
     for (const one of added) {
-      // Only a new range can be behind its group, so one that is still behind must join again.
+      // Only a newly added range may be behind its group, so one that is still behind must rejoin.
       if (this.#hasFallenShort && one.start.position < this.#position) one.leave(START_AGAIN);
       else if (!one.hasResolved) one.notify('changed');
     }
   }
 
-  /** The feeder always counts, even if the member list of this connection is behind. */
+  /**
+   * Lists the replicas whose positions are kept. The feeder is always included, even if this
+   * connection's member list is out of date.
+   */
   #replicas(): GroupProgress['replicas'] {
     const hash = this.#feederHash;
     const others = replicasOf(this.connection.map.welcome as Welcome).filter(
@@ -268,9 +294,11 @@ export class SharedPoll {
     for (const [i, record] of records.entries()) {
       const position = positions[i] as number;
       this.#forEachWith(record.key, (one) => {
+        // Records before the group's position are only for the subscriptions that this poll added.
         const isBehindGroup = position < this.#position && one.addedIn < sequence;
         if (isBehindGroup || position < one.start.position) return;
-        // A consumer that has not taken its last page continues at its own pace, so no queue grows.
+        // A consumer that has not taken its last page leaves and continues at its own pace, so that
+        // records do not pile up.
         if (one.records.length > 0 && !receivers.has(one)) return one.leave(ALONE);
         one.records.push(record);
         receivers.add(one);
@@ -295,8 +323,9 @@ export class SharedPoll {
     }
   }
 
+  /** Makes all subscriptions leave after a failed poll. */
   #dissolve(code: string): void {
-    // After STALE the feeder is healthy, and has only lost the group.
+    // STALE means that the feeder is healthy and has only lost the group.
     const exit: Exit =
       code === 'STALE'
         ? START_AGAIN

@@ -1,3 +1,7 @@
+// The membership of a watch in a watch group: the watches of one connection that share a long poll
+// on the same replica, their feeder. A watch subscribes once for each part, the subset of its
+// partitions that one feeder serves.
+
 import { overlap } from '../../core/cluster/partition-set.js';
 import { nameOfKey, type NamedRange } from '../../core/watch/range-table.js';
 import { laterPosition, type BufferPosition, type Cursor } from '../../core/watch/resume-token.js';
@@ -5,16 +9,23 @@ import type { ScannedRecord } from '../bulk/scan.js';
 import { decodeRecord } from '../../core/records/record.js';
 import type { Replica, WatchPart, WatchPlan, WatchStep } from './watch-part.js';
 
-/** How far a poll has brought the subscriptions of its group. */
+/** The progress that a group has made as of one poll. */
 export interface GroupProgress extends Pick<Cursor, 'positions'> {
+  /** The sequence number of that poll. */
   readonly sequence: number;
   readonly resolvedMs: number;
   readonly replicas: readonly Replica[];
-  /** This progress as the state of a part, by its partitions. Thousands of watches share a few. */
+  /**
+   * Caches this progress as a part's state, keyed by the part's partitions. Thousands of watches
+   * share a few entries.
+   */
   readonly parts: Map<string, WatchPart>;
 }
 
-/** Tells a watch that it can take a page: one that it must take, or one with only progress. */
+/**
+ * Tells a watch that a page is ready: one that it must take ('changed'), or one that only advances
+ * its position ('progressed').
+ */
 export type NotifyWatch = (reason: 'changed' | 'progressed') => void;
 
 /** How a part continues after it has left its group. */
@@ -26,13 +37,16 @@ interface Group {
 }
 
 /**
- * The place of one part of a watch in a watch group. It reads the progress of the group only when
- * its consumer takes a page, so a poll costs nothing for the watches that it has no changes for.
+ * Buffers a part's records until its consumer takes them. It reads the group's progress only at
+ * that point, so a poll costs nothing for watches that it has no changes for.
  */
 export class Subscription implements NamedRange {
   readonly gte: string;
   readonly lt: string;
-  /** The sequence number of the poll that added it on the feeder; Infinity until that is sent. */
+  /**
+   * The sequence number of the poll that added this subscription on the feeder, or Infinity until
+   * that poll is sent.
+   */
   addedIn = Infinity;
   /** The records that the consumer has not taken yet. They all come from one poll. */
   records: ScannedRecord[] = [];
@@ -106,7 +120,10 @@ export class Subscription implements NamedRange {
     return { kind: 'page', records, next: this.#part };
   }
 
-  /** Keeps the present progress of the group, and takes no part in later polls. */
+  /**
+   * Leaves the group, keeping its current progress, and wakes the watch so that it continues as
+   * `exit` says.
+   */
   leave(exit: Exit): void {
     if (this.#hasLeft) return;
     this.#part = { ...this.part, ...exit };
@@ -120,6 +137,9 @@ export class Subscription implements NamedRange {
   }
 }
 
+/**
+ * Returns whether `next` is at least as far as `last` on every node that `last` has a position for.
+ */
 function supersedes(next: Cursor, last: Cursor): boolean {
   for (const [node, known] of last.positions) {
     const proven = next.positions.get(node);

@@ -2,8 +2,9 @@ import type { Link, Linker } from '../../io/messages/link.js';
 import type { NodeState } from '../routing/node-state.js';
 
 /**
- * A second link to each node that feeds a watch. A link sends a call at once only if no other is
- * in flight, so a waiting call would slow down all requests on the first one.
+ * Keeps a second link (the SDK's channel to a node) to each node that serves a watch or a lock
+ * wait. A link sends a call immediately only if no other call is in flight, so a long poll on the
+ * main link would slow down all ordinary requests.
  */
 export class WatchLinks {
   readonly #links = new Map<NodeState, Link>();
@@ -13,7 +14,10 @@ export class WatchLinks {
     private readonly identity: () => string,
   ) {}
 
-  /** The first link serves until the second one is open. */
+  /**
+   * Returns the node's watch link, opening it if necessary. Until it is connected, returns the
+   * node's main link.
+   */
   to(node: NodeState): Link {
     let link = this.#links.get(node);
     if (link === undefined) {
@@ -23,7 +27,7 @@ export class WatchLinks {
     return link.welcome?.nodeId === node.name ? link : node.link;
   }
 
-  /** Closes the links to nodes that are not connected, which may be gone for good. */
+  /** Closes the links to disconnected nodes, which may be gone permanently. */
   prune(): void {
     for (const [node, link] of this.#links) {
       if (node.open) continue;

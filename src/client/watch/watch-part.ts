@@ -1,3 +1,7 @@
+// Types and constants shared by the SDK's watch code. A watch divides its partitions into parts.
+// Each part is served by one replica, its feeder, from which it fetches pages of changes by long
+// polling.
+
 import { sharedPartitions, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { createPlacement } from '../../core/cluster/placement.js';
 import { nodeHashOf, type Cursor, type WatchScope } from '../../core/watch/resume-token.js';
@@ -5,41 +9,52 @@ import type { NodeScan, Welcome } from '../../io/messages/link.js';
 import type { ScannedRecord } from '../bulk/scan.js';
 import type { NodeState } from '../routing/node-state.js';
 
-/** A node answers after this time even if nothing has changed. So a call that is lost is noticed. */
+/**
+ * A node responds to a poll after this time even if nothing has changed, so that a lost call is
+ * noticed.
+ */
 export const WAIT_MS = 1_000;
+/** A poll that has had no response for this long is considered hung. */
 export const HUNG_MS = 2_250;
 export const PAGE_SIZE = 1_000;
 
+/** The validated options of a watch: its cluster, key range, partitions and read settings. */
 export interface WatchPlan extends WatchScope, Pick<NodeScan, 'level' | 'keysOnly' | 'timeoutMs'> {
   readonly partitions: PartitionSet;
 }
 
-/** Some partitions of a watch, which one node feeds at a time. */
+/** A subset of a watch's partitions, served by one feeder at a time, and its progress. */
 export interface WatchPart {
   /**
    * How the part gets its next page:
    *
-   * - `starting`: it scans, or looks for a feeder. Its calls do not wait for changes.
-   * - `grouped`: it shares a poll with other watches.
-   * - `alone`: it polls by itself, because it is busy or its feeder has no watch groups.
+   * - `starting`: it is scanning the existing keys or looking for a feeder. Its calls do not wait
+   *   for changes.
+   * - `grouped`: it shares a poll with other watches, in a watch group.
+   * - `alone`: it polls by itself, because it has many changes or its feeder does not support watch
+   *   groups.
    */
   readonly mode: 'starting' | 'grouped' | 'alone';
   readonly cursor: Cursor;
-  /** 0 until a node has told a resolved timestamp. */
+  /**
+   * The time before which all acknowledged writes have been delivered, or 0 until a node has
+   * reported one.
+   */
   readonly resolvedMs: number;
-  /** The node that is asked first. */
+  /** The node to try first. */
   readonly feeder?: NodeState | undefined;
   /** The nodes that have failed since the last page. The latest has the highest number. */
   readonly failures?: ReadonlyMap<string, number>;
 }
 
+/** The result of requesting a part's next page. */
 export type WatchStep =
   | { readonly kind: 'page'; readonly records: readonly ScannedRecord[]; readonly next: WatchPart }
-  /** The best node has only these of the partitions. */
+  /** The best node stores only these partitions, so the part must be split. */
   | ({ readonly kind: 'split'; readonly partitions: PartitionSet } & Required<
       Pick<WatchPart, 'feeder' | 'failures'>
     >)
-  /** No node can continue. */
+  /** No node can resume from the part's cursor, so the watch must reset. */
   | { readonly kind: 'forgotten' };
 
 export function hasWatchGroups({ link }: NodeState): boolean {
@@ -48,14 +63,17 @@ export function hasWatchGroups({ link }: NodeState): boolean {
 
 export interface Replica {
   readonly id: string;
-  /** The name of the node in resume tokens. */
+  /** The hash that identifies the node in resume tokens. */
   readonly hash: number;
   readonly partitions: PartitionSet;
 }
 
 const placed = new WeakMap<Welcome, readonly Replica[]>();
 
-/** The members and their partitions. Computed once for each member list. */
+/**
+ * Returns the members in a node's handshake message, each with the partitions that it stores. The
+ * result is cached.
+ */
 export function replicasOf(welcome: Welcome): readonly Replica[] {
   let replicas = placed.get(welcome);
   if (replicas === undefined) {

@@ -20,17 +20,21 @@ import type { WatchPlan } from './watch-part.js';
 import { watchesOf } from './watches.js';
 import { checkOptions, KNOWN } from '../requests/known-options.js';
 
+/** A watch's validated options. The cluster id is added after the first handshake with a node. */
 type Plan = Omit<WatchPlan, 'clusterId'>;
 
 /**
- * One watch. It checks its options and begins when the iteration does. It is no generator, because
- * `return` on one of those waits for a pending `next`.
+ * The async iterator that `kv.watch` returns. It gets pages of records from a `WatchFeed`, and
+ * converts them to events with a `ChangeDecoder`. It validates its options and starts at the first
+ * call to `next`.
+ *
+ * It is not a generator, because a generator's `return` waits for a pending `next`.
  */
 export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   readonly #changes: Changes<V>;
   #plan: Plan | undefined;
   #feed: Feed | undefined;
-  /** Ends the wait for a client's first node. */
+  /** Cancels the wait for the connection's first handshake. */
   readonly #ending = new AbortController();
   #signals: readonly AbortSignal[] = [];
   #page: readonly WatchChange<V>[] = [];
@@ -77,7 +81,9 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
     return { done: true, value: undefined };
   }
 
-  /** Frees everything. Also called when the signal fires or the connection is closed. */
+  /**
+   * Releases all resources. Also called when the caller's signal fires or the connection closes.
+   */
   abort(): void {
     this.#page = [];
     this.#ending.abort();

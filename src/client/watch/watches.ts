@@ -1,13 +1,18 @@
+// The state that all watches of one connection share: the limit on their number, their retry
+// budget, and the state of each feeder (a replica that serves watches).
+
 import { KvError } from '../../core/errors.js';
 import type { Connection } from '../connection.js';
 import type { NodeState } from '../routing/node-state.js';
 import { FeederState } from './feeder-state.js';
 import { RetryQueue } from './retry-queue.js';
 
-/** A busy watch has a call of its own, and a node reads no more than this many from one channel. */
+/**
+ * A busy watch has its own call in flight, and a node accepts at most this many concurrent calls on
+ * one channel.
+ */
 const MAX_WATCHES = 8_192;
 
-/** What all watches of one connection share. */
 class Watches {
   readonly retries: RetryQueue;
   readonly #open = new Set<object>();
@@ -17,7 +22,7 @@ class Watches {
     this.retries = new RetryQueue(connection.timers);
   }
 
-  /** Throws OVERLOADED at the limit. */
+  /** Registers a watch. Throws OVERLOADED if the connection has reached its limit. */
   add(watch: object): void {
     if (this.#open.size >= MAX_WATCHES) {
       throw new KvError('OVERLOADED', `This connection has ${MAX_WATCHES} watches, the limit.`, {

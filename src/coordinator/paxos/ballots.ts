@@ -1,3 +1,7 @@
+// Chooses the ballots for a request's CASPaxos rounds, and the backoff between them. A ballot is a
+// version: a hybrid logical clock timestamp plus a writer id. A round is preempted when a replica
+// has promised a higher ballot.
+
 import { nextVersion, reachMs } from '../../core/clocks/hlc.js';
 import { compareHorizons, horizonVersion } from '../../core/records/horizon.js';
 import {
@@ -11,13 +15,15 @@ import type { Context } from '../context.js';
 import type { Backoff } from '../../core/load/backoff.js';
 import { ROUND_BACKOFF, SILENCE_FACTOR } from '../../core/load/tuning.js';
 
-/** The version that the next ballot of a request must exceed. It only rises. */
+/** The version that the next ballot of a request must exceed. It never decreases. */
 export class BallotBound {
   version: Version;
 
   constructor(
     requestId: Version,
-    /** The highest version that has preempted the request, as sent to replicas. Empty if none has. */
+    /**
+     * The highest version that has preempted the request, encoded for replicas. Empty if none has.
+     */
     public preemptedBy: Uint8Array,
   ) {
     this.version = higherVersion(requestId, horizonVersion(preemptedBy));
@@ -31,12 +37,14 @@ export class BallotBound {
 }
 
 /**
- * Chooses a ballot above everything that the key has promised or holds.
+ * Chooses a ballot higher than `above`, the highest version that the key is known to have promised
+ * or stored.
  *
- * Usually that is the node's own stamp. It can't be used if a wrong clock has left a higher
- * version on the key, or if this node's clock went back, so that its stamps are too far ahead
- * for others. The ballot is then one above the highest known version. It gets a random writer
- * id: the node's own stamps will reach this time later, and must not repeat the ballot.
+ * The ballot is usually `stamp`, a new version from the node's clock. The stamp cannot be used if a
+ * faulty clock has left a higher version on the key, or if this node's clock went back, so that its
+ * stamps are too far ahead for other nodes. The ballot is then the next version after `above`. It
+ * gets a random writer id, because the node's own stamps will reach this time later and must not
+ * repeat the ballot.
  */
 export function chooseBallot(
   stamp: Version,
@@ -50,9 +58,9 @@ export function chooseBallot(
 }
 
 /**
- * The pause before the next ballot of a preempted request: about the time of a round, then longer.
- * Among transactions it stays within a few round trips. New transactions keep arriving from all
- * nodes, and would starve a request whose pauses keep growing.
+ * Chooses the backoff for a preempted request. It starts at about the duration of a round, and then
+ * grows. If the request competes with transactions, it is capped at a few round trips, because new
+ * transactions keep arriving from all nodes and would starve a request whose pauses keep growing.
  */
 export function chooseBackoff(isAmongTransactions: boolean, roundTripMs: number): Backoff {
   const baseMs = Math.max(ROUND_BACKOFF.baseMs, 2 * roundTripMs);
@@ -63,6 +71,7 @@ export function chooseBackoff(isAmongTransactions: boolean, roundTripMs: number)
   return { baseMs, maxMs: Math.max(maxMs, 2 * baseMs) };
 }
 
+/** Returns a version higher than `above`, with the given 8-byte writer id. */
 export function versionAbove(above: Version, nowMs: number, writer: Uint8Array): Version {
   return nextVersion(above, nowMs, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
 }

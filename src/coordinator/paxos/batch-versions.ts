@@ -2,13 +2,14 @@ import { invariant } from '../../core/invariant.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 
 /**
- * The versions for the writes of one round. A round chooses one record, at its ballot. But each
- * write is answered with a version of its own, so the coordinator takes a stamp for each just before
- * the ballot. The record names the last one used as its last change.
+ * Assigns versions to the requests that are batched into one CASPaxos round. A round stores a
+ * single record, whose version is the ballot, but each write must return a version of its own. The
+ * coordinator therefore takes one stamp (a version from its clock) per write, just before the
+ * ballot. The record stores the last version that was used as the version of its last change.
  *
- * With the stamps 5 and 6, and the ballot 7:
+ * An example with the stamps 5 and 6, and the ballot 7, where `add` increments a counter:
  *
- *   request  its version  is told
+ *   request  its version  its response
  *   put      5            version 5
  *   put      6            version 6
  *   add      7            only its sum
@@ -16,21 +17,23 @@ import { compareVersions, type Version } from '../../core/records/version.js';
  *   get                   the value, at version 7
  *   add                   nothing yet: it waits for the next round
  *
- * Had the last addition joined, two values would have version 7. A compare-and-set that expects
- * what the get saw would then overwrite that addition unseen.
+ * If the last addition had joined the round, two values would have version 7. A compare-and-set
+ * that expects the version that the get returned would then silently overwrite that addition.
  */
 export class BatchVersions {
+  /** The unused stamps, in ascending order. */
   readonly #versions: Version[];
+  /** Whether the latest change has the ballot as its version. */
   #isAtBallot = false;
   /**
-   * False once a request has been told a value at the ballot's version. A later change would reuse
-   * that version.
+   * Whether the batch may take another change. It is false once a response has exposed a value at
+   * the ballot's version, because a later change would reuse that version.
    */
   mayChange = true;
 
   /**
-   * Stamps of an earlier millisecond than the ballot are not used: the moment of a snapshot could
-   * fall between them, and no replica would have the record of that moment
+   * Stamps from an earlier millisecond than the ballot are dropped. A snapshot's time could fall
+   * between such a stamp and the ballot, and no replica would have the record as of that time
    * (replica/snapshots/known-changes.ts).
    */
   constructor(stamps: readonly Version[], ballot: Version) {
@@ -39,20 +42,26 @@ export class BatchVersions {
       .sort(compareVersions);
   }
 
-  /** The version for the next write, if one above `above` is left. Else it gets the ballot. */
+  /**
+   * Returns the next unused stamp if it exceeds `above`. Otherwise returns undefined, and the write
+   * uses the ballot.
+   */
   next(above: Version): Version | undefined {
     const version = this.#versions[0];
     return version !== undefined && compareVersions(version, above) > 0 ? version : undefined;
   }
 
-  /** A change has got `version`, or the ballot. Later ones must get higher versions. */
+  /**
+   * Records that a change used `version`, or the ballot if it is undefined. Later changes must not
+   * get lower versions.
+   */
   use(version: Version | undefined): void {
     invariant(this.mayChange, 'two values would have the same version');
     this.#isAtBallot = version === undefined;
     this.#versions.splice(0, this.#isAtBallot ? Infinity : 1);
   }
 
-  /** A request will be told the present value and its version. */
+  /** Records that a response will expose the current value and its version to a client. */
   reveal(): void {
     if (this.#isAtBallot) this.mayChange = false;
   }

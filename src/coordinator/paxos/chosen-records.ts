@@ -2,31 +2,42 @@ import { leasedUntilMs } from '../../core/paxos/ballot-lease.js';
 import { isLeased, versionOf } from '../../core/records/record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 
-/** Bounds on what is kept. Beyond them, the oldest keys are dropped. */
+/** The limits of the cache. Beyond them, the oldest keys are evicted. */
 const MAX_RECORDS = 16_384;
 const MAX_BYTES = 16 * 1024 * 1024;
 
-/** A record of this coordinator that a majority has accepted. */
+/** A record that this coordinator proposed and a majority accepted ("chosen", in Paxos terms). */
 export interface Chosen {
   readonly record: Uint8Array;
-  /** `IncarnationChanges.version` at that time. If it has changed, a replica may have lost it. */
+  /**
+   * The count of known replica data losses (`IncarnationChanges.version`) when the record was
+   * chosen. If the count has changed, a replica may have lost the record.
+   */
   readonly incarnationsVersion: number;
-  /** A lease is a promise of the replicas of this placement version, and of no others. */
+  /**
+   * The version of the replica placement when the record was chosen. A ballot lease is a promise by
+   * the replicas of that placement only.
+   */
   readonly placementVersion: number;
 }
 
 /**
- * The record that this coordinator's last round has chosen, by key.
+ * Caches, for each key, the record that this coordinator's last CASPaxos round chose. Keys are
+ * given as Latin-1 strings.
  *
- * The next round of a key can then often skip its prepare phase (core/paxos/ballot-lease.ts). If it
- * can't, replicas that still hold the record need not read or send it.
+ * The next round on the key can then often skip its prepare phase, because the replicas have
+ * reserved the following ballots for this coordinator (core/paxos/ballot-lease.ts). If it cannot,
+ * replicas that still hold the record need not read or send it.
  *
- * A key keeps its entry during a round. Adding and removing entries all the time would keep
- * garbage in a Map from being collected (core/hash-chains.ts).
+ * During a round, the key stays in the map with the value undefined. Constantly adding and removing
+ * entries would keep garbage in a Map from being collected (core/hash-chains.ts).
  */
 export class ChosenRecords {
   readonly #records = new Map<string, Chosen | undefined>();
-  /** One iterator for good: each new one would first step over thousands of deleted entries. */
+  /**
+   * A single iterator is reused for all evictions, because a new one would first have to skip
+   * thousands of deleted entries.
+   */
   readonly #oldest = this.#records.keys();
   #bytes = 0;
 
@@ -52,7 +63,10 @@ export class ChosenRecords {
     return this.#records.get(keyName)?.record;
   }
 
-  /** Returns the record of a key and forgets it, until the next round has chosen another. */
+  /**
+   * Removes and returns the record of a key. The key has no cached record until another round
+   * succeeds.
+   */
   take(keyName: string): Chosen | undefined {
     const chosen = this.#records.get(keyName);
     if (chosen === undefined) return undefined;
@@ -62,7 +76,11 @@ export class ChosenRecords {
   }
 }
 
-/** Whether a round may propose at `ballot` without a prepare phase (core/paxos/ballot-lease.ts). */
+/**
+ * Whether the ballot lease of the cached record covers `ballot`, so that a round may skip its
+ * prepare phase (core/paxos/ballot-lease.ts). The replicas must be unchanged and must have lost no
+ * data, and the ballot must be a later one of the same writer, before the lease ends.
+ */
 export function canSkipPrepare(
   { record, incarnationsVersion, placementVersion }: Chosen,
   ballot: Version,

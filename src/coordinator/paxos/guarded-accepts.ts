@@ -1,3 +1,11 @@
+// The coordinator's side of guarded accepts, which save a Paxos round trip (core/paxos/guard.ts).
+//
+// The coordinator first collects one vote less than a majority from its "near" replicas: its own,
+// and others in its zone. It then sends the accept to the remaining replicas with a "guard", a
+// condition under which the receiver casts the missing vote itself. The guard "holds" if the
+// receiver does so and stores the record. A "slot" is an index into the key's replica list, and
+// `Slots` is a bit set of them.
+
 import { GUARDED_ACCEPTS, type AcceptGuard } from '../../core/paxos/guard.js';
 import { hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
@@ -9,12 +17,12 @@ import type { Route } from '../routes.js';
 import type { TrailingAccept } from '../trailing-accepts.js';
 
 /**
- * Chooses the near replicas of a guarded accept (core/paxos/guard.ts): this node and others of its
- * zone, one less than a majority. Returns no slots if a guard would not save time.
+ * Chooses the near replicas for a guarded accept. Returns no slots if a guard would not save time.
  *
- * A guard replaces a round trip by a sync, because the near replicas store the record last. That
- * pays if the round trip leaves the zone. Within one zone, it pays if the other replicas are a
- * majority by themselves, so that the request does not wait for that sync.
+ * A guard trades a round trip for a disk sync, because the near replicas store the record last.
+ * That is worthwhile if the round trip would leave the zone. Within one zone, it is worthwhile if
+ * the other replicas form a majority by themselves, so that the request does not wait for that
+ * sync.
  */
 export function chooseNearReplicas(context: Context, route: Route, nowMs: number): Slots {
   const { peers, quorum } = route;
@@ -28,7 +36,7 @@ export function chooseNearReplicas(context: Context, route: Route, nowMs: number
     const peer = peers[slot] as PeerState;
     const isReachable = peer.obstacle(nowMs) === undefined;
     const isHealthy = isReachable && !peer.isAvoided(nowMs);
-    // If a majority may be out of reach, a prepare finds that out while the outcome is still `none`.
+    // If a majority may be unreachable, use a prepare, which fails before anything is stored.
     if (at < quorum && !isHealthy) return NO_SLOTS;
     if (isHealthy && peer.zone === own.zone) healthyInZone++;
     if (at < quorum - 1) {
@@ -39,6 +47,7 @@ export function chooseNearReplicas(context: Context, route: Route, nowMs: number
       return NO_SLOTS;
     }
   }
+  // Either a majority needs another zone, or the two other replicas in this zone are a majority.
   return healthyInZone < quorum || (quorum === 2 && healthyInZone === 3) ? near : NO_SLOTS;
 }
 
@@ -47,24 +56,25 @@ function checksGuards({ knownBy }: Context, { nodeId, peer }: PeerState): boolea
   return peer.seenCommit !== undefined && knownBy?.(nodeId)?.includes(GUARDED_ACCEPTS) === true;
 }
 
-/** What {@link GuardedAccepts} needs of its round. */
+/** The part of a Paxos round that {@link GuardedAccepts} uses. */
 export interface GuardedRound extends ApplyCall {
   readonly ballot: Uint8Array;
   readonly answers: readonly SlotAnswer[];
-  /** Counts the answer of a replica. */
+  /** Counts the response of a replica toward the round's quorum. */
   count(slot: number, answer: ApplyAnswer): void;
-  /** These replicas will not be sent the record. */
+  /** Records that these replicas will not be sent the record. */
   skip(slots: Slots): void;
 }
 
 /**
- * Sends the record of a guarded round. The replicas that are not near get it first, with a guard.
- * Once a guard has held, the record is valid, and all others get an ordinary accept.
+ * Sends the accepts of one guarded round. The replicas that are not near get the record first, with
+ * a guard. Once one guard has held, the record is valid, and the near replicas and those whose
+ * guard failed get an ordinary accept.
  */
 export class GuardedAccepts {
-  /** The slots that wait for a guard to hold. They count as pending. */
+  /** The slots whose accept is not sent until a guard has held. They count as pending. */
   withheld: Slots = NO_SLOTS;
-  /** The slots that have not answered their guarded accept. */
+  /** The slots that have not yet responded to their guarded accept. */
   #guarded: Slots = NO_SLOTS;
   /** The slots whose guard has failed. They still need the record, although they no longer count. */
   #failed: Slots = NO_SLOTS;
@@ -100,7 +110,8 @@ export class GuardedAccepts {
     if (call.guard !== undefined) {
       this.#guarded &= ~slotBit(slot);
       this.#hasGuardHeld ||= isStored(answer);
-      // A guard that fails names the round's own ballot, unless there is a competing round.
+      // A failed guard reports the round's own ballot as promised, unless there is a competing
+      // round.
       const promised = answer.kind === 'refused' ? answer.promised : undefined;
       if (promised && Buffer.compare(promised, round.ballot) === 0) this.#failed |= slotBit(slot);
       this.#proceed();
@@ -108,7 +119,7 @@ export class GuardedAccepts {
     if (round.answers[slot] === 'pending') round.count(slot, answer);
   }
 
-  /** Sends the ordinary accepts if a guard has held, and gives them up if none can hold any more. */
+  /** Sends the ordinary accepts if a guard has held, or skips them if all guards have failed. */
   #proceed(): void {
     if (!this.#hasGuardHeld && this.#guarded !== NO_SLOTS) return;
     const { withheld } = this;
@@ -129,7 +140,10 @@ export class GuardedAccepts {
   }
 }
 
-/** The call to one replica. It has either a guard, or an entry among the trailing accepts. */
+/**
+ * The accept call to one replica. It has either a guard, or a `trailing` entry, which makes reads
+ * of the key on that replica wait for it.
+ */
 class Accept implements ApplyCall {
   readonly source = 'accept';
   readonly horizon = NO_HORIZON;

@@ -8,10 +8,18 @@ import {
 import type { IntentWaiter } from '../context.js';
 import type { StepOptions } from './linear-task.js';
 
-/** Tracks the intents that block one request: how long it has waited, and the outcomes it knows. */
+/**
+ * Tracks the intents that block one Paxos request. An intent is a transaction's provisional write,
+ * which locks a key until the transaction commits or aborts. This class knows how long the request
+ * has waited, and the outcomes of the transactions that it has waited for.
+ */
 export class IntentConflicts {
-  /** Allocated on first use, because most requests never meet a transaction. */
+  /**
+   * The known outcomes, by transaction attempt. Allocated on first use, because most requests never
+   * encounter a transaction.
+   */
   resolved: ResolvedAttempts | undefined;
+  /** The intent that this request tries to place, if it is itself part of a transaction. */
   readonly #ownIntent: IntentWaiter['ownIntent'];
   #blockedAtMs: number | undefined;
 
@@ -20,14 +28,18 @@ export class IntentConflicts {
     this.#ownIntent = transaction?.step.kind === 'place' ? transaction.step.intent : undefined;
   }
 
+  /**
+   * Whether the request is a transaction step with known outcomes, or has waited for a transaction.
+   */
   get isAmongTransactions(): boolean {
     return this.resolved !== undefined;
   }
 
   /**
-   * Returns the unresolved intent in the last record that this node chose, if it is recent. A prepare
-   * would find it too, but could preempt the round that resolves it. An older intent is ignored,
-   * because it may be gone by now, along with its decision.
+   * Returns the unresolved intent in the last record that this node's rounds stored for the key, if
+   * the intent is recent. A prepare would find it too, but could preempt the round that resolves
+   * it. An older intent is ignored, because it may be gone by now, along with its transaction's
+   * decision.
    */
   findRecentIntent(
     lastChosen: Uint8Array | undefined,
@@ -39,15 +51,15 @@ export class IntentConflicts {
   }
 
   /**
-   * Notes that the request is blocked, and decides how it waits. It normally releases the key's
-   * latch, which the blocking transaction may need. But a stream of transactions could then starve a
-   * single write, so after INTENT_WAIT_MS such a write keeps the latch.
+   * Records that the request is blocked, and decides how it waits. It normally releases the key's
+   * latch (a node-local lock), which the blocking transaction may need. A stream of transactions
+   * could then starve a single write, so after INTENT_WAIT_MS such a write keeps the latch.
    */
   beginWait(nowMs: number, roundTripMs: number): { waiter: IntentWaiter; keepsLatch: boolean } {
     const blockedAtMs = (this.#blockedAtMs ??= nowMs);
     const ownIntent = this.#ownIntent;
     return {
-      // Two round trips lie between the prepare of a transaction and its decision.
+      // A transaction needs two round trips from its prepare to its decision.
       waiter: { blockedAtMs, ownIntent, commitMs: 2 * roundTripMs },
       keepsLatch: ownIntent === undefined && nowMs >= blockedAtMs + INTENT_WAIT_MS,
     };

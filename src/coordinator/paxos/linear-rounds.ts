@@ -13,7 +13,10 @@ import { LinearOperation, type RoundState } from './linear-operation.js';
 import type { LinearTask, StepOptions } from './linear-task.js';
 import type { Operation } from '../request.js';
 
-/** Starts the requests of one coordinator that need CASPaxos rounds. */
+/**
+ * The coordinator's entry point for requests that need CASPaxos rounds. Each method describes its
+ * request as a task, and starts a {@link LinearOperation}, which responds to the caller.
+ */
 export class LinearRounds implements Rounds {
   readonly #shared: RoundState;
 
@@ -27,24 +30,26 @@ export class LinearRounds implements Rounds {
     };
   }
 
+  /** Starts a read. With `step`, the round performs that step of a transaction on the key. */
   read(target: Target, step?: StepOptions, scope?: Scope): void {
     const above = step && encodeVersion(step.above);
     const change = { kind: 'read' } as const;
     this.#start({ target, id: ZERO_VERSION, change, above, transaction: step, scope });
   }
 
+  /** Continues a write below LINEARIZABLE that could not complete without Paxos. */
   write(target: Target, outcome: Outcome, above?: Uint8Array): void {
     const { record } = target.operation;
     const change = { kind: 'plain', next: nextOf(record) } as const;
     this.#start({ target, id: versionOf(record), change, outcome, above });
   }
 
-  /** A LINEARIZABLE put, delete, compare-and-set or addition. */
+  /** Starts a LINEARIZABLE put, delete, compare-and-set or counter increment. */
   put(target: Target, id: Version): void {
     this.#start({ target, id, change: changeOf(target.operation) });
   }
 
-  /** Asks what became of request `id`. */
+  /** Starts a query for whether request `id` took effect. */
   outcome(target: Target, id: Version): void {
     this.#start({ target, id, change: { kind: 'outcome' } });
   }

@@ -8,26 +8,40 @@ import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
 import type { Target } from '../validation.js';
 
-/** A request that needs CASPaxos rounds. */
+/**
+ * The description of a request that needs CASPaxos rounds on one key. `LinearRounds` builds it, and
+ * `LinearOperation` executes it.
+ */
 export interface LinearTask {
-  /** A plain request must meet its own level as well as a majority. */
+  /**
+   * The operation and its replicas. A request below LINEARIZABLE must meet its own consistency
+   * level as well as reach a majority.
+   */
   readonly target: Target;
+  /** The request id, by which retries are deduplicated. Reads use the zero version. */
   readonly id: Version;
   readonly change: LinearChange;
   /** Whether an earlier attempt at the request may have taken effect. Default: `none`. */
   readonly outcome?: Outcome;
-  /** Replicas refuse ballots at or below this version, 16 bytes. */
+  /**
+   * A version (16 bytes) that the ballot must exceed, because replicas would refuse it otherwise.
+   */
   readonly above?: Uint8Array | undefined;
+  /** Set if the task is a step of a transaction. */
   readonly transaction?: StepOptions | undefined;
-  /** The request of which this is a step. */
+  /** The enclosing request, if the task is one of its steps. */
   readonly scope?: Scope | undefined;
 }
 
-/** Makes a read one step of a transaction. */
+/**
+ * Turns a read task into one step of a transaction, such as locking a key with an intent (a
+ * provisional write), writing the commit decision, or resolving an intent into its final value.
+ */
 export interface StepOptions {
   readonly step: Step;
-  /** Ballots must be above this. */
+  /** The version that all ballots must exceed. */
   readonly above: Version;
+  /** The known outcomes of transaction attempts, with which the round may resolve their intents. */
   readonly resolved?: ResolvedAttempts | undefined;
   /**
    * The first round uses this ballot and skips its prepare. That is safe only if no lower ballot
@@ -36,22 +50,34 @@ export interface StepOptions {
   readonly firstBallot?: Version | undefined;
   /** The chosen record on which `firstBallot` builds. Default: none. */
   readonly base?: Uint8Array | undefined;
-  /** For a decision at `firstBallot`: called when all near replicas have accepted it, and no others. */
+  /**
+   * For a step that writes the decision at `firstBallot`: called when exactly the near replicas
+   * have accepted it.
+   */
   readonly onAlmostChosen?: ((decision: AlmostChosen) => void) | undefined;
   /**
-   * For a resolution at `firstBallot`: its decision, which may not be chosen yet. The accepts are
-   * guarded by it, and the step fails instead of trying another ballot.
+   * For a step that resolves an intent at `firstBallot`: the decision, which may not be chosen yet.
+   * A replica then stores the value only if it has accepted that decision, and the step fails
+   * instead of trying another ballot.
    */
   readonly almostChosen?: AlmostChosen | undefined;
 }
 
-/** A decision that any further replica completes by accepting it (core/paxos/guard.ts). */
+/**
+ * A transaction's decision that lacks one accept of a majority, so that any further replica makes
+ * it final by accepting it (core/paxos/guard.ts).
+ */
 export interface AlmostChosen {
   readonly key: Uint8Array;
   readonly header: Uint8Array;
   readonly route: Route;
-  /** The replicas that have accepted it, one less than a majority. */
+  /**
+   * The replicas that have accepted it: this node and others in its zone, one less than a majority.
+   */
   readonly near: readonly PeerState[];
-  /** `IncarnationChanges.version` at that time. If it has changed, one of them may have lost it. */
+  /**
+   * The count of known replica data losses (`IncarnationChanges.version`) when the round began. If
+   * the count has changed, a near replica may have lost the decision.
+   */
   readonly incarnationsVersion: number;
 }

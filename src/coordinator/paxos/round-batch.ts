@@ -8,7 +8,9 @@ import type { KeyLatches, LatchWaiter } from './key-latches.js';
 import type { LinearTask } from './linear-task.js';
 import type { Round } from './round.js';
 
-/** Maximum number of requests that one ballot decides: half of what a key remembers. */
+/**
+ * The maximum number of queued requests in one round: half the size of a key's deduplication table.
+ */
 const MAX_BATCH = Math.ceil(MAX_REMEMBERED / 2);
 
 /** A request that can be part of a batch. */
@@ -20,9 +22,11 @@ export interface BatchMember extends LatchWaiter {
 }
 
 /**
- * Combines the request that holds a key's latch (the leader) with those queued behind it, because a
- * round costs each replica one sync however many requests it decides. Each request is applied to the
- * result of the previous one, and each write gets its own version ({@link BatchVersions}).
+ * Batches requests for the same key into one CASPaxos round, because a round costs each replica one
+ * disk sync however many requests it decides. The batch consists of the request that holds the
+ * key's node-local latch (the leader) and those queued behind it (the followers). Each request is
+ * applied to the result of the previous one, and each write gets its own version
+ * ({@link BatchVersions}).
  */
 export class RoundBatch<Member extends BatchMember> {
   /** The other requests that the leader's current round decides. */
@@ -35,7 +39,10 @@ export class RoundBatch<Member extends BatchMember> {
     private readonly latches: KeyLatches<Member>,
   ) {}
 
-  /** Takes a stamp for each queued write, and returns one more for the ballot. */
+  /**
+   * Takes a stamp (a new version from the node's clock) for each queued write, and returns one more
+   * for the ballot.
+   */
   takeStamps(context: Context): Promise<Version> {
     const writes = this.#listQueued().filter(({ task }) => task.change.kind === 'write');
     if (writes.length === 0) return context.stamp();
@@ -71,6 +78,7 @@ export class RoundBatch<Member extends BatchMember> {
       if (member !== leader) followers.push(member);
       record = proposal.record;
       if (proposal.isChange) versions.use(writeAt);
+      // The response to a counter increment carries no version. All other responses do.
       if (isWrite || !proposal.isChange) versions.reveal();
     }
     this.followers = followers;
@@ -82,7 +90,10 @@ export class RoundBatch<Member extends BatchMember> {
   }
 }
 
-/** Whether a request may share a round. Other levels may need more replicas than a majority. */
+/**
+ * Whether a request may share a round. Levels other than LINEARIZABLE may need more replicas than a
+ * majority.
+ */
 function canBatch({ target, transaction }: LinearTask): boolean {
   return target.operation.options.level === 'LINEARIZABLE' && transaction === undefined;
 }

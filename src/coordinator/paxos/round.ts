@@ -1,3 +1,7 @@
+// One CASPaxos round on one key: the prepare and accept phases of a single ballot.
+// `LinearOperation` creates a round for each attempt, and computes the record to propose. A "slot"
+// is an index into the key's replica list, and `Slots` is a bit set of them.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
 import { invariant } from '../../core/invariant.js';
@@ -27,9 +31,14 @@ import type { Target } from '../validation.js';
 import { chooseNearReplicas, GuardedAccepts, type GuardedRound } from './guarded-accepts.js';
 import type { AlmostChosen } from './linear-task.js';
 
-/** How a round reports to its request: at most one result for each phase. */
+/**
+ * The callbacks through which a round reports to its request. Each phase has at most one result.
+ */
 export interface RoundEvents {
-  /** A promise has brought a record of this size. The request may leave the round for lack of room. */
+  /**
+   * A promise has returned a record of this size. The request may leave the round if that exceeds
+   * the memory limit.
+   */
   onRecord(bytes: number): void;
   /** A majority has promised the ballot, or all near replicas of a guarded round have. */
   onPromised(): void;
@@ -37,17 +46,22 @@ export interface RoundEvents {
   onAlmostChosen(): void;
   /** A majority has the record on disk. Called again for each further replica. */
   onChosen(): void;
-  /** No majority can be reached. `by` is the highest version that preempted the round, if any. */
+  /**
+   * No majority can be reached. `preemptedBy` is the highest version that preempted the round, if
+   * any.
+   */
   onQuorumMissed(by: Uint8Array | undefined): void;
 }
 
 /**
- * One ballot on the replicas of one key. The object is the call that all replicas get;
- * core/paxos/round-tally.ts counts the answers. Answers that come after the request has left the
- * round still count for the health of peers, and for hints.
+ * Runs one ballot on the replicas of one key. The round is itself the call object that is passed to
+ * every replica, and core/paxos/round-tally.ts counts the responses. Responses that arrive after
+ * the request has left the round still count for peer health and for hints.
  *
- * A *guarded* round lacks one vote when it proposes, and lets the receivers cast it
- * (core/paxos/guard.ts). {@link GuardedAccepts} sends its record.
+ * A *guarded* round saves a round trip. It collects one vote less than a majority, from the *near*
+ * replicas (this node and others in its zone). Its accepts then carry a *guard*, a condition under
+ * which the receiver casts the missing vote (core/paxos/guard.ts). {@link GuardedAccepts} sends
+ * them.
  */
 export class Round implements PrepareCall, GuardedRound {
   readonly source = 'accept';
@@ -58,18 +72,29 @@ export class Round implements PrepareCall, GuardedRound {
   readonly traceparent: Uint8Array;
   readonly placementVersion: number;
   readonly ballot: Uint8Array;
+  /**
+   * The header of `lastChosen`, or empty. A replica that holds this record omits it from its
+   * promise.
+   */
   readonly known: Uint8Array;
   readonly prepared: PrepareTally;
   readonly accepted: AcceptTally;
   /** The proposed record. */
   record: Uint8Array = NO_BYTES;
-  /** For a lock: the highest age of its last change that a replica has reported; 0 if none has. */
+  /** For a lock's key: the longest time since its last change that a replica has reported, or 0. */
   lockAgeMs = 0;
-  /** The answers in the present phase, by slot. */
+  /** The responses in the current phase, by slot. */
   readonly answers: SlotAnswer[];
+  /**
+   * In 'left', no events are reported: the round is between its phases, or the request has left it.
+   */
   #phase: 'prepare' | 'accept' | 'left' = 'prepare';
+  /** The slots that the prepare phase has tried. */
   #asked: Slots = NO_SLOTS;
-  /** The slots that the present phase no longer counts on. Their answers count if they come. */
+  /**
+   * The slots that the current phase no longer waits for. Their responses still count if they
+   * arrive.
+   */
   #overdue: Slots = NO_SLOTS;
   /** When the last call was sent, by the clock of {@link Context.hedging}. */
   #waitsSinceMs = 0;
@@ -89,7 +114,7 @@ export class Round implements PrepareCall, GuardedRound {
     ballot: Version,
     /** The highest version for which a replica refused an earlier ballot; empty if none has. */
     readonly above: Uint8Array,
-    /** The record that this coordinator chose last. Replicas that still hold it don't send it. */
+    /** The record that this coordinator chose last for the key, if it is cached. */
     private readonly last: Uint8Array | undefined,
   ) {
     const needed = route.quorum;
@@ -107,7 +132,10 @@ export class Round implements PrepareCall, GuardedRound {
     this.#incarnationsVersion = context.incarnations.version;
   }
 
-  /** Whether the present phase has waited for a silent replica. Its time then says nothing of distance. */
+  /**
+   * Whether the current phase has waited for an unresponsive replica. Its duration is then not a
+   * valid round-trip sample.
+   */
   get wasHedged(): boolean {
     return this.#overdue !== NO_SLOTS;
   }
@@ -117,8 +145,9 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * The answers for receipts and error messages. Until some replica has accepted, the near ones show
-   * their promise, because they would otherwise look unresponsive while they wait for a guard.
+   * The responses to show in receipts and error messages. Until some replica has accepted, the near
+   * replicas show their promise, because they would otherwise look unresponsive while their accept
+   * is withheld.
    */
   get reportedAnswers(): readonly SlotAnswer[] {
     const { answers, prepared, accepted } = this;
@@ -131,8 +160,8 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * Asks the nearest majority, and one more replica for each that does not promise. If `mayGuard` is
-   * set and a guard saves time, it asks only the near replicas.
+   * Sends the prepare to the nearest majority, and to one more replica for each that does not
+   * promise. If `mayGuard` is set and a guard saves time, it is sent only to the near replicas.
    */
   prepare(mayGuard: boolean): void {
     const { context } = this;
@@ -141,14 +170,17 @@ export class Round implements PrepareCall, GuardedRound {
     if (mayGuard) this.#near = chooseNearReplicas(context, this.#route, this.#preparedMs);
     const count = this.prepared.needed - Number(this.isGuarded);
     for (let i = 0; i < count; i++) this.#askAnother();
-    // If too few replicas can be asked, no answer will come to trigger this.
+    // If too few replicas can be called, no response will arrive to trigger this check.
     this.#checkPrepared();
   }
 
-  /** Asks one more replica for each whose promise is overdue. */
+  /**
+   * Hedges the prepare if a promise is overdue, and abandons a preempted round that has stalled.
+   */
   onTick(nowMs: number): void {
     const isPreparing = this.#phase === 'prepare';
-    // An accept has gone to all replicas, so only a preempted one has an alternative.
+    // An accept goes to all replicas, so it cannot be hedged. Overdue accepts matter only if the
+    // round was preempted, because it can then be retried.
     if (!isPreparing && (this.#phase === 'left' || this.accepted.preemptedBy === undefined)) return;
     const { hedging, counters } = this.context;
     const sinceMs = this.#waitsSinceMs;
@@ -166,7 +198,10 @@ export class Round implements PrepareCall, GuardedRound {
     this.#giveUpIfStalled();
   }
 
-  /** Sends the record to all replicas. If it depends on a `decision`, that guards the accepts. */
+  /**
+   * Sends the accept to all replicas. If the record depends on a transaction's `decision` that is
+   * not chosen yet, that decision guards the accepts.
+   */
   propose(record: Uint8Array, decision?: AlmostChosen): void {
     // Replicas have promised exactly this ballot. A record with another version could hide what a
     // later round has chosen.
@@ -194,7 +229,10 @@ export class Round implements PrepareCall, GuardedRound {
     this.#checkAccepted();
   }
 
-  /** Describes this round's decision, if its near replicas are the ones that have accepted it. */
+  /**
+   * For a round that proposes a transaction's decision: describes it, if exactly the near replicas
+   * have accepted it.
+   */
   describeAlmostChosen(): AlmostChosen | undefined {
     const { context, key, answers } = this;
     const route = this.#route;
@@ -206,7 +244,7 @@ export class Round implements PrepareCall, GuardedRound {
     return { key, header: headerOf(this.record), route, near, incarnationsVersion };
   }
 
-  /** Stops reporting events, because the request has its answer or gives up. */
+  /** Stops reporting events, because the request has completed or given up. */
   leave(): void {
     this.#phase = 'left';
   }
@@ -219,6 +257,7 @@ export class Round implements PrepareCall, GuardedRound {
     if (this.#phase !== 'prepare') return;
     const answer = peer.local || this.#isUndamaged(received) ? received : CORRUPT;
     if (answer.kind === 'promised') {
+      // A header in place of a record means that the replica still holds `lastChosen`.
       const record = answer.header === undefined ? answer.record : this.last;
       this.prepared.promised(slot, record, answer.horizon);
       this.answers[slot] = promiseOf(record);
@@ -247,6 +286,7 @@ export class Round implements PrepareCall, GuardedRound {
         tally.stored(slot);
         this.lockAgeMs = Math.max(this.lockAgeMs, answer.lockAgeMs ?? 0);
         break;
+      // The replica kept its own record, which is either the proposed one or a newer one.
       case 'kept':
         if (compareRecords(answer.header, this.record) === 0) tally.stored(slot);
         else tally.preempted(slot, answer.header.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES));
@@ -281,7 +321,10 @@ export class Round implements PrepareCall, GuardedRound {
     return this.key.length + this.record.length;
   }
 
-  /** The pending slots that the round does not count on: they are overdue, or wait for a guard. */
+  /**
+   * The pending slots that the round does not wait for: they are overdue, or their accept is
+   * withheld until a guard holds.
+   */
   get #unexpected(): Slots {
     return this.#overdue | (this.#guarded?.withheld ?? NO_SLOTS);
   }
@@ -296,6 +339,7 @@ export class Round implements PrepareCall, GuardedRound {
     }
   }
 
+  /** Sends accepts whose missing vote is a promise for this ballot. */
   #guardByPromises(): void {
     const { record, horizon } = this.prepared;
     // Only this node's replica has read the lock, so after a restart only it knows the lock's age.
@@ -303,10 +347,12 @@ export class Round implements PrepareCall, GuardedRound {
     this.#sendGuarded(undefined, record === undefined ? NO_BYTES : headerOf(record), horizon);
   }
 
+  /** Sends accepts whose missing vote is the accept of a transaction's decision. */
   #guardByDecision({ key, header, near, incarnationsVersion }: AlmostChosen): void {
     const { incarnations, clock } = this.context;
     const { peers } = this.#route;
-    // The votes of the near replicas count under the same conditions as in their own round.
+    // The votes of the near replicas count only under the same conditions as in their own round: no
+    // replica has lost data, and the deadline has not passed.
     if (incarnations.version !== incarnationsVersion || clock.monotonicMs() >= this.deadlineMs)
       return this.skip(this.#route.all);
     for (const peer of near) {
@@ -321,7 +367,9 @@ export class Round implements PrepareCall, GuardedRound {
     this.#guarded.start(this.#near, { decisionKey, base, horizon });
   }
 
-  /** Turns a guarded round into an ordinary one, because a near replica may not promise. */
+  /**
+   * Turns a guarded round into an ordinary one, because a near replica has failed or is overdue.
+   */
   #prepareMajority(): void {
     this.#near = NO_SLOTS;
     this.#askAnother();
@@ -365,8 +413,9 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * A preempted ballot can still win with the replicas that have not answered. But if those may
-   * never answer, a higher ballot is the only way on. To the request this is as if they had failed.
+   * Reports a missed quorum if the round was preempted and only unresponsive replicas are pending.
+   * A preempted ballot could still win with those replicas, but they may never respond, so only a
+   * higher ballot makes progress.
    */
   #giveUpIfStalled(): void {
     const { preemptedBy } = this.#phase === 'prepare' ? this.prepared : this.accepted;
@@ -381,7 +430,7 @@ export class Round implements PrepareCall, GuardedRound {
     this.events.onQuorumMissed(preemptedBy);
   }
 
-  /** False if no replica is left that can be asked. */
+  /** Sends the prepare to the next available replica. Returns false if none is left. */
   #askAnother(): boolean {
     const nowMs = this.context.clock.monotonicMs();
     for (const slot of this.#route.readOrder(nowMs)) {
@@ -411,12 +460,15 @@ export class Round implements PrepareCall, GuardedRound {
     );
   }
 
+  /** Removes the vote of a replica that has lost data since the round began. */
   discard(slot: number): void {
     if (this.#phase === 'prepare') this.prepared.lost(slot);
     this.accepted.discard(slot);
   }
 
-  /** Replicas verify what they read from disk. This verifies what came over the network. */
+  /**
+   * Verifies a record that arrived over the network. Replicas only verify what they read from disk.
+   */
   #isUndamaged(answer: PrepareAnswer): boolean {
     if (answer.kind !== 'promised') return true;
     const { record, header } = answer;
@@ -425,7 +477,10 @@ export class Round implements PrepareCall, GuardedRound {
   }
 }
 
-/** The answer of a replica that has promised a ballot, and holds this record. */
+/**
+ * Represents a promise as a read response, so that receipts can show which record the replica
+ * holds.
+ */
 function promiseOf(record: Uint8Array | undefined): SlotAnswer {
   return record === undefined ? { kind: 'absent' } : { kind: 'found', header: record };
 }

@@ -1,3 +1,8 @@
+// Coordinates the snapshot requests that a backup makes. A snapshot is the state of the cluster as
+// of one wall-clock millisecond, its "moment". The client first asks the replicas to hold (retain)
+// the snapshot, then reads it page by page, and finally releases it. Any node can coordinate any
+// step.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { majority } from '../../core/quorums/consistency.js';
@@ -8,7 +13,7 @@ import type { Context } from '../context.js';
 import type { RouteTable } from '../routes.js';
 import { readSnapshotPage } from './snapshot-page.js';
 
-/** How long to wait for the other replicas once enough hold the snapshot. */
+/** How long to wait for the remaining replicas once enough of them hold the snapshot. */
 const STRAGGLERS_MS = 250;
 const RELEASE_MS = 1_000;
 const NO_KEYS: NodePage = { kind: 'page', entries: [], token: NO_BYTES };
@@ -34,6 +39,11 @@ export async function answerSnapshotCall(
   return { ...NO_KEYS, momentMs };
 }
 
+/**
+ * Asks all members to hold the snapshot, and succeeds if a majority of each partition's replicas
+ * do. If `requestedMomentMs` is 0, it starts a new snapshot, whose moment is slightly in the future
+ * to allow for clock skew.
+ */
 async function hold(
   context: Context,
   table: RouteTable,
@@ -54,7 +64,8 @@ async function hold(
     const asks = table.members.map(async ({ nodeId, peer }, at) => {
       const answer = await peer.ask('hold-snapshot', { momentMs, isNew }, deadlineMs);
       if (answer.kind === 'reply') holding.add(at);
-      // Release 0.1.0 gives this code to a request that it does not know. Later ones never do here.
+      // Release 0.1.0 returns this code for an RPC that it does not know. Later releases never
+      // return it here.
       else if (answer.code === 'INVALID_ARGUMENT') {
         problems.push(`${nodeId}: release 0.1.0 makes no backups; upgrade it`);
       } else problems.push(`${nodeId}: ${answer.message}`);
@@ -74,7 +85,10 @@ async function hold(
   );
 }
 
-/** Does not wait: a replica that misses this releases the snapshot by itself. */
+/**
+ * Tells all members to release the snapshot. It does not wait, because a replica that misses the
+ * call eventually releases the snapshot by itself.
+ */
 function release(
   context: Context,
   { members }: RouteTable,

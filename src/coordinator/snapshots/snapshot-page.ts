@@ -1,3 +1,7 @@
+// Reads a snapshot, the state of the cluster as of one millisecond (its "moment"), page by page for
+// a backup. Like a scan, it reads from a "cover": a set of nodes that includes a quorum of each
+// partition's replicas.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { countPartitions } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
@@ -25,7 +29,7 @@ import { PAGE_BYTES } from '../../core/scans/page-bytes.js';
 import { TICK_MS } from '../../core/load/tuning.js';
 
 const TOO_OLD = refused('STALE', 'runs a release without snapshots');
-/** No repair reaches a snapshot. A later snapshot has the repaired record. */
+/** A snapshot is never repaired, so only a later snapshot has the repaired record. */
 const DAMAGED = refused('STALE', 'has a damaged record in the snapshot, or has missed a change');
 
 export interface PageCall {
@@ -39,10 +43,11 @@ type Failures = Map<PeerState, ReplicaFailure>;
 
 /**
  * Reads one page of a snapshot from a majority of the replicas that hold it. The newest record of
- * each key counts, and no replica is repaired.
+ * each key wins, and no replica is repaired.
  *
- * One replica of each partition sends whole records, and the others heads. If only the head of a
- * newest record came, all are asked again for whole records.
+ * One replica of each partition sends full records, and the others send only heads (the metadata
+ * without the value). If only the head of a newest record arrived, all replicas are queried again
+ * for full records.
  */
 export async function readSnapshotPage(call: PageCall): Promise<NodePage> {
   const { gte, lt, reverse, token, level } = call.request;
@@ -60,7 +65,11 @@ export async function readSnapshotPage(call: PageCall): Promise<NodePage> {
   return { kind: 'page', entries, token: next, momentMs: call.request.momentMs };
 }
 
-/** Asks covers until one answers. `wholeOf` names the partitions that come with whole records. */
+/**
+ * Reads and merges the pages of a cover, retrying without failed nodes until one cover succeeds or
+ * none is left. `fullRecordsField` selects which partitions each node sends in full: those that the
+ * plan assigns to it for that ('whole'), or all that it serves ('partitions').
+ */
 function gather(
   call: PageCall,
   gte: Uint8Array,
@@ -81,6 +90,7 @@ function gather(
   return pageRace.result.finally(timers.every(TICK_MS, () => pageRace.onTick(clock.monotonicMs())));
 }
 
+/** Plans a cover without the failed and overdue nodes. Throws if too few replicas remain. */
 function coverOf(
   { table, context }: PageCall,
   failures: Failures,
@@ -102,7 +112,9 @@ function coverOf(
   }
 }
 
-/** The page of one node; undefined if the node was added to `failures`. */
+/**
+ * Requests the page of one node. If that fails, adds the node to `failures` and returns undefined.
+ */
 async function ask(
   race: PageRace<MergedRange>,
   { table, request, deadlineMs }: PageCall,
@@ -130,14 +142,17 @@ async function ask(
     deadlineMs,
   );
   if (page.kind !== 'page') failures.set(node, page);
-  // An earlier release ignores the moment, and sends what it has now.
+  // An earlier release ignores the moment, and sends its current data.
   else if (page.momentMs !== momentMs) failures.set(node, TOO_OLD);
   else if (!page.corrupt.every((key) => isReserved(key))) failures.set(node, DAMAGED);
   else return { ...page, checked: node.local };
   return undefined;
 }
 
-/** The keys that had a value at the moment. Undefined if a record is not there in full. */
+/**
+ * Selects the keys that had a value at the snapshot's moment. Returns undefined if a record is
+ * damaged or incomplete.
+ */
 function select({ request }: PageCall, { keys, scannedTo }: MergedRange) {
   const entries: KeyRecord[] = [];
   let bytes = 0;
@@ -150,6 +165,7 @@ function select({ request }: PageCall, { keys, scannedTo }: MergedRange) {
     if (entries.length === request.limit || (bytes > PAGE_BYTES && entries.length > 0)) {
       return { entries, scannedTo: entries.at(-1)?.key };
     }
+    // An incremental backup needs the value only if it changed after `valuesAfterMs`.
     const hasValue = !request.keysOnly && isAfter(newest, request.valuesAfterMs);
     entries.push(new KeyRecord(key, hasValue ? newest : headOf(newest)));
   }

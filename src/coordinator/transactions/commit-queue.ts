@@ -16,26 +16,33 @@ import { routeOf } from '../routes.js';
 import type { StepwiseRequest } from './stepwise-request.js';
 
 /**
- * Limits which commits of one coordinator run at the same time. Safety does not depend on it.
+ * Limits which transaction commits of one coordinator run concurrently. Safety does not depend on
+ * it.
  *
  * A commit first waits for its keys. Commits that share a key abort each other, so queueing them
- * leaves at most one competitor per node. It enters the queues of all its keys at once, so no later
- * commit takes one of them first, and commits never wait for each other in a circle.
+ * leaves at most one competitor per node. A commit enters the queues of all its keys at once, so no
+ * later commit overtakes it, and commits never deadlock.
  *
- * It then waits for a permit to run, which goes to the commit that arrived first. A commit that takes
- * over a second can be aborted by the next one on its keys, so a slow node that ran too many at once
- * would finish few of them. The limit therefore starts small, grows with each commit that finishes
- * in time, and halves when one does not. A commit that waits for unresponsive replicas uses no CPU,
- * so it returns its permit early.
+ * It then waits for a permit to run, which goes to the commit that arrived first. A commit that
+ * takes over a second can be aborted by the next one on its keys, so a slow node that ran too many
+ * at once would finish few of them. The limit therefore starts small, grows with each commit that
+ * finishes in time, and halves when one does not. A commit that waits for unresponsive replicas
+ * uses no CPU, so it returns its permit early.
  */
 export class CommitQueue {
+  /** One semaphore (window) per key, each with a single permit. */
   readonly #keys = new KeyWindows<string>({ calls: 1, bytes: Infinity });
   readonly #limit = new AimdWindow(FIRST_COMMITS, COMMIT_WINDOW.calls);
+  /** The size of `#running`. It is updated from `#limit` whenever a run permit is released. */
   readonly #size = { ...COMMIT_WINDOW, calls: FIRST_COMMITS };
   readonly #running = new Window(this.#size, OldestFirstQueue);
 
   constructor(private readonly context: Context) {}
 
+  /**
+   * Runs `commit` once it has its keys and a run permit. Rejects with OVERLOADED if a queue sheds
+   * it.
+   */
   async run<T>(
     request: StepwiseRequest,
     parts: readonly Part[],
@@ -68,8 +75,9 @@ export class CommitQueue {
       };
       request.onEnd = () => (clock.monotonicMs() < request.deadlineMs ? leave() : giveUp());
       cancelHold = timers.after(STUCK_CALL_MS, () => {
+        // The commit is slow. If it is waiting for unresponsive replicas, let another one run.
         if (this.#lacksMajority(parts)) leave();
-        // The commit may be stuck. The next commit of its keys then begins, and can abort it.
+        // The commit may be stuck. Release its keys, so that the next commit on them can abort it.
         cancelHold = timers.after(LONG_SILENCE_MS - STUCK_CALL_MS, () => {
           giveUp();
           release();
@@ -84,7 +92,10 @@ export class CommitQueue {
     }
   }
 
-  /** Whether any of the permits is still waiting. Throws if one was refused, or the request has ended. */
+  /**
+   * Whether any of the permits is still waiting. Throws if one was refused (its state is
+   * 'outside'), or if the request has ended.
+   */
   #mustWait(request: StepwiseRequest, permits: readonly Permit[]): boolean {
     if (!request.isInFlight || permits.some(({ state }) => state === 'outside'))
       throw this.#reportOverload(request);
@@ -92,8 +103,8 @@ export class CommitQueue {
   }
 
   /**
-   * Whether some key has no responsive majority. False if all peers are silent: the cause may then be
-   * this node, and no other commit would do better.
+   * Whether some key has no responsive majority. Returns false if all peers are unresponsive,
+   * because the cause may then be this node, and no other commit would do better.
    */
   #lacksMajority(parts: readonly Part[]): boolean {
     const nowMs = this.context.clock.monotonicMs();

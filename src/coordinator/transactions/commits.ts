@@ -1,3 +1,7 @@
+// The coordinator's commit protocol for multi-key transactions. It resembles two-phase commit,
+// except that the commit decision is a replicated record. The {@link Commits} class lists the
+// steps.
+
 import { hexOf, NO_BYTES } from '../../core/bytes.js';
 import { reachMs } from '../../core/clocks/hlc.js';
 import { KvError } from '../../core/errors.js';
@@ -48,7 +52,7 @@ import type { KeyCalls } from './key-calls.js';
 import { SharedDelay } from './shared-delay.js';
 import { asKvError, type StepwiseRequest } from './stepwise-request.js';
 
-/** The most bytes of records that an answer returns, so that it fits in a frame. */
+/** The maximum total size of the records in a response, so that it fits in one network message. */
 const MAX_READ_BYTES = 3 * MAX_TRANSACTION_BYTES;
 
 type Applied = Extract<Decision, { kind: 'applied' }>;
@@ -59,6 +63,10 @@ interface Attempt extends Pick<Intent, 'decisionKey' | 'startedWallMs'> {
   readonly id: string;
   readonly parts: readonly Part[];
   readonly request: StepwiseRequest;
+  /**
+   * A tombstone GC horizon from a faulty clock that predates the transaction. See
+   * `#findEarlierHorizon`.
+   */
   readonly earlierHorizon: Version | undefined;
 }
 
@@ -72,16 +80,18 @@ type IntentResult =
 /**
  * Commits transactions in four steps, each made of Paxos rounds:
  *
- * 1. Place an intent on every key. It locks the key and holds the new value.
- * 2. Write the decision to a record of its own. This is the commit point.
- * 3. Resolve the intents into values, then answer the client.
+ * 1. Place an *intent* on every key. It locks the key and holds the new value.
+ * 2. Write the *decision* (commit or abort) to a record of its own. This is the commit point.
+ * 3. Resolve the intents into values, then respond to the client.
  * 4. Delete the decision in the background.
  *
- * If the coordinator dies, any node can finish from step 2 on, aborting if there is no decision yet.
+ * If the coordinator dies, any node can finish from step 2 on, aborting if there is no decision
+ * yet.
  */
 export class Commits {
   /** The attempts that this node has coordinated, by result. `lost` means that a check failed. */
   readonly counts = { committed: 0, lost: 0, aborted: 0 };
+  /** Batches the deletions of step 4. */
   readonly #deletes: SharedDelay;
   #unusedRandom: Uint8Array = NO_BYTES;
 
@@ -93,7 +103,7 @@ export class Commits {
     this.#deletes = new SharedDelay(context, DELETE_DECISIONS_MS);
   }
 
-  /** Runs one attempt at a transaction, and returns the answer for the client. */
+  /** Runs one attempt at a transaction, and returns the response for the client. */
   async commit(
     request: StepwiseRequest,
     { parts, startedWallMs }: TransactionBody,
@@ -157,8 +167,9 @@ export class Commits {
       'a transaction would commit below the ballot of one of its intents',
     );
     const proposed = { kind: 'applied', version, keys: parts.map((part) => part.key) } as const;
-    // The transaction id is the lowest ballot that may decide, so it needs no prepare. It is used
-    // only once: from here on the outcome is unknown, so the client marks no retry as fresh.
+    // The transaction id is the lowest ballot that may decide, so it needs no prepare. It may be
+    // used only once, so only by a fresh request (one with no earlier attempt that can take
+    // effect). From here on the outcome is unknown, so the client marks no retry as fresh.
     const firstBallot = request.operation.fresh ? readTransactionId(key) : undefined;
     request.outcome = 'unknown';
     let early: Promise<boolean> | undefined;
@@ -172,7 +183,8 @@ export class Commits {
     if (deriveOutcome(attempt.id, decision).kind === 'aborted') {
       this.counts.aborted++;
       this.#removeIntents(attempt, parts);
-      // If a check failed for another attempt, this one has no record to show: report a plain abort.
+      // If a check failed in another attempt, this one has no record to return, so report a plain
+      // abort.
       return this.finish(key, decision.kind === 'aborted' ? ABORTED : decision, request);
     }
     this.counts.committed++;
@@ -187,9 +199,9 @@ export class Commits {
   }
 
   /**
-   * Starts step 3 while step 2 is in flight, if all keys have the replicas of the decision. Each
-   * replica then stores the values only if it has accepted the decision (core/paxos/guard.ts).
-   * Resolves to whether all keys have their values.
+   * Starts step 3 while step 2 is in flight, if all keys have the same replicas as the decision.
+   * Each replica then stores the values only if it has accepted the decision (core/paxos/guard.ts).
+   * Resolves to whether all keys have their values. Returns undefined if the replicas differ.
    */
   #resolveEarly(
     decision: AlmostChosen,
@@ -204,6 +216,7 @@ export class Commits {
     return this.resolveIntents(keys, attemptOf(version), outcome, scope, placed, decision).then(
       () => true,
       (error: unknown) => {
+        // This rethrows anything but a KvError.
         asKvError(error);
         return false;
       },
@@ -211,7 +224,7 @@ export class Commits {
   }
 
   /**
-   * Step 2, if the attempt cannot commit: removes its intents and proposes to abort. The answer
+   * Step 2, if the attempt cannot commit: removes its intents and proposes to abort. The response
    * follows the chosen decision, because another attempt may have committed the transaction.
    */
   async #abort(attempt: Attempt, results: readonly IntentResult[]): Promise<NodeAnswer> {
@@ -240,8 +253,8 @@ export class Commits {
   }
 
   /**
-   * Carries out a chosen decision, and returns the answer for the client. All keys get their values
-   * before the answer, because plain reads do not look at decisions.
+   * Carries out a chosen decision, and returns the response for the client. All keys get their
+   * values before the response, because reads below LINEARIZABLE do not look up decisions.
    */
   async finish(
     key: Uint8Array,
@@ -258,7 +271,7 @@ export class Commits {
     return this.#complete(key, decision);
   }
 
-  /** Schedules step 4 once all keys have their values, and returns the answer for the client. */
+  /** Schedules step 4 once all keys have their values, and returns the response for the client. */
   #complete(key: Uint8Array, decision: Applied): NodeAnswer {
     const { version } = decision;
     if (!isDeleted(decision))
@@ -294,8 +307,9 @@ export class Commits {
   }
 
   /**
-   * Step 4: replaces the decision with a tombstone that still answers retries. It needs no prepare,
-   * because the tombstone repeats the chosen decision, as any other round would.
+   * Step 4: replaces the decision with a tombstone from which retries can still learn the outcome.
+   * It needs no prepare, because the tombstone repeats the chosen decision, as any other round
+   * would.
    */
   async deleteDecision(key: Uint8Array, version: Version): Promise<void> {
     const firstBallot = versionAbove(version, this.context.clock.wallMs(), this.#drawWriterId());
@@ -311,9 +325,10 @@ export class Commits {
   }
 
   /**
-   * Returns the tombstone GC horizon if wrong clocks moved it into the future before the transaction
-   * began. A horizon above the id normally means that the decision may have been dropped. This one
-   * cannot have dropped it: the request is fresh, so no earlier attempt has committed.
+   * Returns the tombstone GC horizon (the version up to which tombstones may be dropped) if faulty
+   * clocks moved it into the future before the transaction began. A horizon above the transaction
+   * id normally means that the decision may have been dropped. This one cannot have dropped it: the
+   * request is fresh, so no earlier attempt has committed.
    */
   #findEarlierHorizon({ operation }: StepwiseRequest): Version | undefined {
     const { clock, maxDriftMs, horizonOf } = this.context;
@@ -344,6 +359,7 @@ function toErrorResult(error: unknown): IntentResult {
   return { kind: 'error', error: asKvError(error) };
 }
 
+/** Whether the transaction only reads the key, without checking or writing it. */
 function isRead({ expect, write }: Part): boolean {
   return write === undefined && expect.length === 0;
 }

@@ -18,7 +18,11 @@ interface DecideOptions
   readonly above?: Version | undefined;
 }
 
-/** Reads and writes decisions, each under its `key`. All methods reject with a KvError. */
+/**
+ * Reads and writes decisions. A decision is the record that states whether a transaction committed
+ * or aborted. It is stored under a reserved key (`key` below), and only Paxos rounds write it. All
+ * methods reject with a KvError.
+ */
 export class Decisions {
   constructor(
     private readonly context: Context,
@@ -47,8 +51,9 @@ export class Decisions {
   }
 
   /**
-   * Waits for the decision until `untilMs` on the monotonic clock. Then aborts the transaction.
-   * While a member is silent, it waits only until `earliestMs`: that may be the coordinator.
+   * Polls for the decision until `abortAtMs` on the monotonic clock, and then aborts the
+   * transaction. If a member is unresponsive, it may be the transaction's coordinator, so the wait
+   * can end as early as `earliestAbortMs`.
    */
   async waitFor(
     key: Uint8Array,
@@ -67,7 +72,10 @@ export class Decisions {
     return this.decide(key, { proposed: ABORTED }, scope);
   }
 
-  /** Whether any member is unresponsive. It also probes them, so that the next call knows more. */
+  /**
+   * Whether any member is unresponsive. It also probes the members, so that the next call has
+   * current information.
+   */
   #isMemberAway(): boolean {
     const nowMs = this.context.clock.monotonicMs();
     const { members, placement } = this.context.routes();

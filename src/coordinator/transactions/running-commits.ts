@@ -6,8 +6,9 @@ import type { Context } from '../context.js';
 import type { StepwiseRequest } from './stepwise-request.js';
 
 /**
- * Tells which keys the running commits use, so that replicas can distinguish a slow transaction
- * from an abandoned one. Keys are reported as hashes: a collision only delays a cleanup.
+ * Tracks which keys the transactions that this node is committing use. Before a replica cleans up
+ * an old transaction, it collects these lists to distinguish a slow transaction from an abandoned
+ * one. Keys are reported as hashes, because a collision only delays a cleanup.
  */
 export class RunningCommits {
   readonly #running = new Map<StepwiseRequest, readonly Part[]>();
@@ -33,8 +34,9 @@ export class RunningCommits {
   }
 
   /**
-   * Collects the lists of all reachable members, because an intent does not name its coordinator.
-   * A member that does not answer by the deadline counts as running no commit.
+   * Collects the lists of all reachable members, because a locked key does not identify its
+   * transaction's coordinator. A member that does not respond by the deadline counts as running no
+   * commit.
    */
   async collectKeyHashes(deadlineMs: number): Promise<ReadonlySet<number>> {
     const nowMs = this.context.clock.monotonicMs();

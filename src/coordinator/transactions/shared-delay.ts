@@ -1,7 +1,13 @@
 import type { Context } from '../context.js';
 import { InFlightRequest } from '../in-flight.js';
 
-/** Holds back work, and then starts all of it at once. It is in flight, so a stopping node waits for it. */
+/**
+ * Batches background tasks: the first task starts a delay, at the end of which all queued tasks
+ * start together. Commits use it to delete their decision records.
+ *
+ * It registers as a request in flight, whose deadline is the end of the delay, so that a stopping
+ * node waits for it.
+ */
 export class SharedDelay extends InFlightRequest {
   readonly bytes = 0;
   deadlineMs = 0;
@@ -21,6 +27,7 @@ export class SharedDelay extends InFlightRequest {
     this.context.inFlight.add(this);
   }
 
+  /** Starts all queued tasks. It is called when the delay is over. */
   expire(): void {
     for (const start of this.#waiting.splice(0)) start();
     this.context.inFlight.remove(this);

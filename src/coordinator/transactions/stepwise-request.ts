@@ -6,15 +6,26 @@ import type { Context, Scope } from '../context.js';
 import { InFlightRequest } from '../in-flight.js';
 import type { Operation } from '../request.js';
 
-/** A request of several reads and rounds. It is answered once: by its work, deadline or caller. */
+/**
+ * A client request that takes several reads and Paxos rounds, such as a transaction commit. It
+ * responds exactly once: when its work finishes, its deadline passes, or its caller cancels it. The
+ * work may continue after that.
+ */
 export class StepwiseRequest extends InFlightRequest implements Scope {
   readonly deadlineMs: number;
   readonly traceparent: Uint8Array;
   readonly bytes: number;
-  /** The outcome that a failure reports. After `none` is reported, the work must have no effect. */
+  /**
+   * Whether a failure is reported as having had no effect (`none`) or possibly some (`unknown`).
+   * After `none` is reported, the work must have no effect.
+   */
   outcome: Outcome = 'none';
+  /**
+   * The time at which the request's Paxos rounds are canceled. It is Infinity until `cancel` is
+   * called.
+   */
   abandonAtMs = Infinity;
-  /** Called when the request is answered. */
+  /** Called just before the request responds. */
   onEnd: (() => void) | undefined;
 
   constructor(
@@ -46,8 +57,9 @@ export class StepwiseRequest extends InFlightRequest implements Scope {
   }
 
   /**
-   * The work goes on for a while, so that it usually leaves no intents. But not until the deadline:
-   * if its calls were lost, its rounds hold up all others of their keys.
+   * Responds with CANCELLED. The work continues for a while, so that it usually leaves no keys
+   * locked. It does not continue until the deadline, because if its calls were lost, its rounds
+   * would block all other requests for their keys.
    */
   cancel(): void {
     this.abandonAtMs = this.context.clock.monotonicMs() + LONG_SILENCE_MS;
@@ -66,7 +78,10 @@ export class StepwiseRequest extends InFlightRequest implements Scope {
   }
 }
 
-/** Rethrows any other error, because that is a bug and not a failed request. */
+/**
+ * Returns a KvError unchanged. Rethrows any other error, because that is a bug and not a failed
+ * request.
+ */
 export function asKvError(error: unknown): KvError {
   if (error instanceof KvError) return error;
   throw error;

@@ -30,6 +30,9 @@ import { asKvError, StepwiseRequest } from './stepwise-request.js';
 /**
  * The coordinator's entry point for transactions. It validates and starts commits, which
  * {@link Commits} carries out, and handles other requests that find an intent on their key.
+ *
+ * An *intent* is a transaction's provisional write, which locks a key. The *decision* is a separate
+ * record that states whether the transaction committed or aborted.
  */
 export class Transactions implements Intents {
   readonly decisions: Decisions;
@@ -52,6 +55,7 @@ export class Transactions implements Intents {
   /** Starts a commit or a query for its outcome. Returns an error if the request is rejected. */
   begin(operation: Operation): KvError | undefined {
     const { features } = this.context;
+    // A feature is finalized (enabled) once all nodes run a release that supports it.
     if (features?.own.final.includes('transactions') !== true) {
       // A new cluster finalizes by itself once all members have met, so the client should try again.
       return new KvError(
@@ -108,8 +112,8 @@ export class Transactions implements Intents {
   }
 
   /**
-   * Answers a read that found a record with an intent. Most reads return the value from before the
-   * transaction. Only a read that must see the latest value looks up the decision.
+   * Responds to a read that found a record with an intent. Most reads return the value from before
+   * the transaction. Only a read that must see the latest value looks up the decision.
    */
   answerRead(operation: Operation, answer: NodeAnswer): void {
     const { key, options, keepsIntent = false } = operation;
@@ -177,6 +181,7 @@ export class Transactions implements Intents {
       ...this.commits.counts,
       intents: intents.length,
       oldestIntentMs,
+      // The last error that kept this node from getting a decision, or empty.
       obstacle: intents.length > 0 ? (this.#lastDecisionError ?? '') : '',
     };
   }
@@ -199,7 +204,10 @@ export class Transactions implements Intents {
     }
   }
 
-  /** Rethrows an error as one of the decision, whose replicas may differ from those of the key. */
+  /**
+   * Rethrows an error with a message that attributes it to the decision, whose replicas may differ
+   * from those of the key.
+   */
   readonly #rethrowUnreachable = (error: unknown): never => {
     const { code, message } = asKvError(error);
     this.#lastDecisionError = message;

@@ -1,22 +1,30 @@
+// Selects the keys for the next page of a watch from the local replica's change buffer, an
+// in-memory log of recently changed keys. A "position" is an index into that log, and is valid
+// within one "epoch" (an uninterrupted period of the log). A key's "name" is the key as a Latin-1
+// string.
+
 import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { isReserved } from '../../core/reserved-keys.js';
 import type { Epoch } from '../../core/watch/epoch.js';
 import { isInRange, type NamedRange } from '../../core/watch/range-table.js';
 import type { WatchGroup } from './watch-groups.js';
 
-/** Entries that one call may pass over, so that it holds up the node for milliseconds only. */
+/**
+ * The maximum number of entries that one call examines, so that it blocks the node for only
+ * milliseconds.
+ */
 const MAX_ENTRIES = 32_768;
 
-/** The keys that a watch is about. */
+/** The keys that a watch covers: a range, restricted to some partitions. */
 export interface Watched extends NamedRange {
   readonly partitions: PartitionSet;
-  /** For the poll of a watch group: narrows the range to the keys that the group needs. */
+  /** Set for a poll that several watches share. It narrows the range to the keys that they need. */
   readonly group?: WatchGroup | undefined;
 }
 
 export interface ChangedKey {
   readonly name: string;
-  /** The positions of its first and its last entry. */
+  /** The positions of the key's first and last entries among those examined. */
   readonly first: number;
   last: number;
   /** The version in its last entry. */
@@ -26,11 +34,14 @@ export interface ChangedKey {
 export interface ChangedKeys {
   /** In the order of their first entries. */
   readonly keys: readonly ChangedKey[];
-  /** The position that a watch has reached when it has all of these. */
+  /** The position that a watch reaches once it has received all of these keys. */
   readonly end: number;
 }
 
-/** Up to `limit` watched keys that have changed since a position that the epoch remembers. */
+/**
+ * Returns up to `limit` watched keys that have changed since position `from`, which the epoch must
+ * still retain. With a limit of 0, it only skips the entries of other keys.
+ */
 export function changedKeys(
   epoch: Epoch,
   from: number,
@@ -55,8 +66,12 @@ export function changedKeys(
   return { keys: [...keys.values()], end: at };
 }
 
-/** Whether a key in the range of a watch is delivered to it. */
+/**
+ * Whether a key in the range of a watch is delivered to it: it must be in a watched partition, and
+ * not be reserved for internal use.
+ */
 export function isFor({ partitions }: Watched, name: string, partition: number): boolean {
   if (!hasPartition(partitions, partition)) return false;
+  // Reserved keys start with 0xff, so other keys need no conversion to bytes.
   return !name.startsWith('\xff') || !isReserved(Buffer.from(name, 'latin1'));
 }

@@ -1,3 +1,6 @@
+// Validates the requests with which clients poll a node for the changes of a watch. The options
+// that they share with scans have already been validated.
+
 import {
   allPartitions,
   isSubset,
@@ -14,8 +17,9 @@ const MAX_GROUP_ID_LENGTH = 64;
 const ALL = allPartitions();
 
 /**
- * Checks what a request for changes has beyond a scan, and returns how far its watch has come.
- * `own` are the partitions of this node. Throws a KvError.
+ * Validates a watch request, and decodes its resume token into a cursor, which says how far the
+ * watch has progressed. `localPartitions` are the partitions that this node stores. Throws a
+ * KvError.
  */
 export function cursorOf(scope: WatchScope, watch: NodeWatch, own: PartitionSet): Cursor {
   const { token } = watch;
@@ -24,7 +28,8 @@ export function cursorOf(scope: WatchScope, watch: NodeWatch, own: PartitionSet)
   checkPartitions(partitions);
   if (!isSubset(partitions, own)) {
     const bitmap = Buffer.from(own).toString('base64');
-    // A client that names partitions goes by a member list. Its list or this node's may be behind.
+    // A client that names partitions derives them from a member list. Either its list or this
+    // node's may be outdated, so the error is temporary.
     const isTransient = watch.partitions.length > 0 || !overlap(own, ALL);
     throw new KvError(
       isTransient ? 'UNAVAILABLE' : 'INVALID_ARGUMENT',
@@ -39,7 +44,10 @@ export function cursorOf(scope: WatchScope, watch: NodeWatch, own: PartitionSet)
   return { ...cursor, partitions };
 }
 
-/** Checks what the poll of a group has beyond a scan. Throws INVALID_ARGUMENT. */
+/**
+ * Validates the poll of a watch group, in which several watches share one request. Throws
+ * INVALID_ARGUMENT.
+ */
 export function checkPoll(poll: NodeGroupPoll): void {
   const { id, added } = poll.group;
   checkOptions(poll);

@@ -1,3 +1,14 @@
+// Serves watches from this node, which is then called their "feeder". Clients long-poll for pages
+// of changes. The feeder finds the changed keys in the local replica's in-memory change buffer,
+// reads their newest records, and returns them with a resume token.
+//
+// - A "position" is an index into a change buffer. It is valid within one "epoch", which ends on a
+//   restart, a failed sync or data loss.
+// - The "resolved timestamp" is a time before which all writes acknowledged at QUORUM have been
+//   delivered. Anti-entropy comparisons with other replicas prove it, and also yield the positions
+//   at which those replicas can take over the watch.
+// - A "watch group" is a set of watches of one client connection that share a single poll.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import {
@@ -45,18 +56,27 @@ import { WatchGroups, type WatchGroup } from './watch-groups.js';
 import { NO_SIZES } from '../../core/record-sizes.js';
 
 const MAX_CALLS = 10_000;
-/** A feeder that is cut off sees no changes. So a waiting call looks for a majority this often. */
+/**
+ * How often a waiting call checks that a majority is reachable, because a feeder that is cut off
+ * sees no changes.
+ */
 const CHECK_MS = 1_000;
 
-/** What follows from one placement. */
+/** Data that is derived from one replica placement, and cached until the placement changes. */
 interface Layout {
   readonly table: RouteTable;
+  /** The partitions that this node stores. */
   readonly own: PartitionSet;
+  /** Those partitions, grouped by the other replicas that store them. */
   readonly groups: readonly ReplicaGroup[];
+  /** The hash of each node id, by which resume tokens identify nodes. */
   readonly hashes: ReadonlyMap<string, number>;
 }
 
-/** Answers pages of watches. Between calls it keeps only the ranges of watch groups. */
+/**
+ * Handles watch polls, watch group polls and lock waits. Between calls, the only state that it
+ * keeps for a watch is its range in a watch group.
+ */
 export class Feeder {
   private readonly reads: KeyReads;
   readonly #locks: LockQueues | undefined;
@@ -80,12 +100,13 @@ export class Feeder {
     this.#locks = new LockQueues(context, changes);
     changes.onChange = () => {
       if (this.#waiting?.epoch === changes.epoch) return this.#waiting?.changed();
+      // The epoch has ended, so the positions of all waiting calls are invalid.
       this.#waiting?.failAll(this.#forgotten());
       this.#waiting = undefined;
     };
   }
 
-  /** `request` has been checked as a scan. */
+  /** Handles one call. The options that `request` shares with scans must have been validated. */
   async page(
     request: NodeWatch | NodeGroupPoll | NodeLockWait,
     deadlineMs: number,
@@ -112,8 +133,8 @@ export class Feeder {
   }
 
   /**
-   * The calls that are not answered yet, and the age of the resolved timestamp, if there is one. The
-   * poll of a group counts once for each of its ranges.
+   * Returns the number of calls in flight, and the age of the resolved timestamp if there is one.
+   * The poll of a watch group counts once for each of its ranges.
    */
   status(): { calls: number; resolvedAgeMs?: number } {
     const calls = this.#watchGroups.polled.reduce(
@@ -127,14 +148,17 @@ export class Feeder {
     return Number.isFinite(ageMs) ? { calls, resolvedAgeMs: Math.round(ageMs) } : { calls };
   }
 
-  /** Answers all waiting calls at once, so that their watches go to other nodes. */
+  /** Fails all waiting calls immediately, so that their clients move to other nodes. */
   stop(reason: KvError): void {
     this.#stopped = reason;
     this.#waiting?.failAll(this.#stopped);
     this.#locks?.failAll(this.#stopped);
   }
 
-  /** Waits in the queue of the lock whose key is `gte`. That needs no change buffer. */
+  /**
+   * Waits until it is the client's turn to try the lock whose key is `gte`. `token` is the client's
+   * ticket in the lock's queue. This does not read the change buffer.
+   */
   async #turn({ gte, token, waitMs }: NodeLockWait, signal?: CallSignal): Promise<NodePage> {
     const partition = partitionOf(hash32(gte));
     if (this.#locks === undefined || this.context.changes?.serves(partition) !== true)
@@ -144,6 +168,10 @@ export class Feeder {
     return { kind: 'page', entries: [], token: encodeTurn(turn) };
   }
 
+  /**
+   * Builds the next page of a single watch. A new watch first scans the existing keys, unless it
+   * sets `fromNow`.
+   */
   async #page(
     request: NodeWatch,
     deadlineMs: number,
@@ -168,7 +196,8 @@ export class Feeder {
     let provenMs = isFirst ? clock.wallMs() : 0;
     let woken: Woken | undefined;
     if (scan !== undefined) {
-      // Only a scan at QUORUM finds all that was acknowledged before it began.
+      // Only a scan at QUORUM finds every write that was acknowledged before it began, so only such
+      // a scan proves a resolved timestamp.
       provenMs = request.level === 'QUORUM' ? scan.provesMs : 0;
       const token = await this.#scans.addPage(call, scan.token);
       scan = token.length === 0 ? undefined : { provesMs: provenMs, token };
@@ -200,6 +229,10 @@ export class Feeder {
     }
   }
 
+  /**
+   * Ends the wait of a group's current poll, so that the client can send a new one with added
+   * ranges.
+   */
   #interrupt(request: NodeGroupPoll): NodePage {
     const group = this.#watchGroups.find(request);
     if (group !== undefined && request.group.sequence >= group.sequence) {
@@ -209,6 +242,7 @@ export class Feeder {
     return { kind: 'page', entries: [], token: NO_BYTES };
   }
 
+  /** Adds the poll's new ranges to the group, waits for a change, and builds the group's page. */
   async #pageOfGroup(
     group: WatchGroup,
     request: NodeGroupPoll,
@@ -246,6 +280,7 @@ export class Feeder {
     return { kind: 'page', entries, token, resolvedMs, group: { positions, refused, stoppedAt } };
   }
 
+  /** Whether this node has every change to these partitions since the position. */
   #canContinue(
     epoch: Epoch,
     { partitions, position }: Pick<GroupRange, 'partitions' | 'position'>,
@@ -258,8 +293,9 @@ export class Feeder {
   }
 
   /**
-   * Fills a page, and adds the resolved timestamp that comparisons prove for it. `table` is the
-   * placement under which the call was admitted.
+   * Fills a page, and adds `comparedMs`, the resolved timestamp that anti-entropy comparisons prove
+   * for it (-Infinity if there is none). `table` is the route table under which the call was
+   * admitted.
    */
   async #read<Page extends FilledPage>(
     call: WatchCall,
@@ -276,7 +312,8 @@ export class Feeder {
 
     if (table !== this.#layout.table)
       throw new KvError('UNAVAILABLE', 'the member list has changed');
-    // Until a change is over, an acknowledged write may be on a minority of the new replicas.
+    // While a membership change copies data, an acknowledged write may be on a minority of the new
+    // replicas.
     const sinceMs =
       table.placement.isSwitching === true
         ? -Infinity
@@ -297,7 +334,10 @@ export class Feeder {
     );
   }
 
-  /** Runs before the token is checked. So STALE tells the client that a new watch can begin here. */
+  /**
+   * Checks that this node can serve the partitions. It runs before the token's position is checked,
+   * so that STALE tells the client that a new watch can begin here.
+   */
   #admit(
     request: NodeWatch | NodeGroupPoll,
     partitions: PartitionSet,
@@ -320,6 +360,10 @@ export class Feeder {
     return { gte, lt, partitions, request, deadlineMs, signal, groups, epoch, entries: [] };
   }
 
+  /**
+   * Throws if this node is stopping, has a faulty clock, or cannot reach a majority for one of the
+   * groups.
+   */
   #checkHealth(groups: readonly ReplicaGroup[]): void {
     const { clock, nodeId } = this.context;
     if (this.#stopped !== undefined) throw this.#stopped;
@@ -350,6 +394,10 @@ export class Feeder {
     );
   }
 
+  /**
+   * Waits until a watched key changes or `waitMs` has passed, checking the node's health
+   * periodically.
+   */
   async #wait(call: WatchCall, position: number, waitMs: number): Promise<Woken> {
     const { clock, timers } = this.context;
     const { epoch } = call;
@@ -361,12 +409,16 @@ export class Feeder {
       this.#checkHealth(call.groups);
       this.#checkPosition(epoch, woken.from);
       if (leftMs <= CHECK_MS) return woken;
+      // Skip the entries of other keys, and stop waiting if any entry remains.
       from = changedKeys(epoch, woken.from, call, 0).end;
       if (from < epoch.position) return woken;
     }
   }
 
-  /** From where each replica can continue. A position in the last token stays valid. */
+  /**
+   * Returns, for each replica, the position from which it can continue the watch. A position in the
+   * previous token stays valid.
+   */
   #positionsAt({ epoch, groups }: WatchCall, reached: number, last?: Cursor): Cursor['positions'] {
     const positions = new Map<number, BufferPosition>();
     for (const { others } of groups) {

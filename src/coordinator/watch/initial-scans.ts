@@ -9,17 +9,27 @@ import type { KeyReads } from './key-reads.js';
 import type { WatchCall } from './page-reads.js';
 
 /**
- * After a restart, the watches of all clients scan at once. They may fill about a third of a replica's
- * queue, so that other scans are still admitted. In place of bytes, the window counts keys.
+ * Limits concurrent initial scans. After a restart, the watches of all clients scan at once. They
+ * may fill about a third of a replica's queue, so that other scans are still admitted. The `bytes`
+ * limit counts keys here.
  */
 const SCAN_WINDOW = { calls: 96, bytes: 10_000 };
-/** Enough for each single partition, and for the sets into which clients split a range. */
+/**
+ * The size of the plan cache: enough for each single partition, and for the partition sets into
+ * which clients split a range.
+ */
 const MAX_PLANNED_SETS = 1_024;
 
-/** Scans the keys that exist when a watch begins. */
+/**
+ * Runs the scans that deliver the existing keys when a watch begins, with a limit on their
+ * concurrency. The node that serves the watch calls it once per page.
+ */
 export class InitialScans {
   readonly #window = new Window(SCAN_WINDOW);
-  /** By their partitions. A plan costs more than a short scan. */
+  /**
+   * Caches the choice of nodes to scan, by partition set, because computing it costs more than a
+   * short scan.
+   */
   readonly #plans = new Map<string, ScanPlans>();
 
   constructor(
@@ -27,11 +37,15 @@ export class InitialScans {
     private readonly reads: KeyReads,
   ) {}
 
-  /** Adds a page of the scan to the entries of `call`. Returns the token of the next one. */
+  /**
+   * Adds one page of the scan to `call.entries`. Returns the token of the next page, which is empty
+   * after the last.
+   */
   async addPage(call: WatchCall, token: Uint8Array): Promise<Uint8Array> {
     const { clock, nodeId } = this.context;
     const { request, deadlineMs } = call;
     const arrivedMs = clock.monotonicMs();
+    // Wait until the concurrency limiter (`#window`) either admits or rejects this scan.
     let decide!: () => void;
     const decided = new Promise<void>((resolve) => void (decide = resolve));
     const ticket: Ticket = {

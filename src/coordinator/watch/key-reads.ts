@@ -1,3 +1,7 @@
+// Reads the current records of changed keys for the pages that watches receive. The local change
+// buffer lists only keys and versions, so each key is read from the replicas at the watch's
+// consistency level. Watches that wake up together share these reads.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
@@ -8,40 +12,43 @@ import type { Context } from '../context.js';
 import { readKey } from '../read-operation.js';
 import type { ChangedKey } from './changed-keys.js';
 
-/** For all watches together, so that they leave room for other requests. */
+/** The limit applies to all watches together, so that they leave capacity for other requests. */
 const READS_AT_ONCE = 512;
 const READ_TIMEOUT_MS = 2_000;
-/** The answers that pages share take at most this much. */
+/** Once the shared results reach this size, further reads are not shared. */
 const SHARED_BYTES = 8 * 1024 * 1024;
 
 /**
- * The reads of pages that are begun at the same moment, so that each key is read once for all.
- * A call that arrives later must not use them: its watcher may have seen newer versions.
+ * A cache for pages that start at the same time, so that each key is read once for all of them. A
+ * call that arrives later must not use it, because its client may have seen newer versions.
  */
 export class SharedReads {
   /** Reads at level ONE, by the position of the key's entry in the change buffer. */
   readonly answersAtOne = new Map<number, Promise<KeyRecord | KvError>>();
-  /** Reads at higher levels. They are kept apart because an answer at ONE may be stale. */
+  /** Reads at higher levels. They are cached separately, because a response at ONE may be stale. */
   readonly answersAboveOne = new Map<number, Promise<KeyRecord | KvError>>();
-  /** Pages by a text that has every parameter of their request. */
+  /** Whole pages, keyed by a string that contains every parameter of their request. */
   readonly pages = new Map<string, Promise<FilledPage>>();
   bytes = 0;
 }
 
 export interface FilledPage {
   readonly entries: readonly KeyRecord[];
-  /** The position that a watch has reached once it has these entries. */
+  /** The change buffer position that a watch reaches once it has received these entries. */
   readonly reached: number;
 }
 
-/** Reads changed keys for pages. */
+/** Reads changed keys, with a node-wide limit on concurrent reads. */
 export class KeyReads {
   #inFlight = 0;
   readonly #waiting = new Set<() => void>();
 
   constructor(private readonly context: Context) {}
 
-  /** The newest record of the key, which is a tombstone if it has none; or why it is unknown. */
+  /**
+   * Resolves to the newest record of the key (a tombstone if it has none), or to the error that
+   * prevented the read.
+   */
   newest(
     request: RangeCall,
     changed: ChangedKey,
@@ -57,9 +64,11 @@ export class KeyReads {
   }
 
   /**
-   * After STALE a key is read again without `minVersion`. But if the own replica has not answered,
-   * it may hold that version, which gets no second entry when it reaches the others. So that
-   * answer becomes UNAVAILABLE.
+   * Turns a STALE response into UNAVAILABLE, unless the local replica was read successfully.
+   *
+   * After STALE, callers read the key again without `minVersion`. That is unsafe if the local
+   * replica did not respond. It may hold the missing version, which gets no second change buffer
+   * entry when it reaches the other replicas, so the watch would never deliver it.
    */
   checked(answer: NodeAnswer): NodeAnswer {
     if (answer.code !== 'STALE') return answer;
@@ -100,7 +109,7 @@ export class KeyReads {
     return new KeyRecord(key, record);
   }
 
-  /** Gives the place of a read that has ended to the one that has waited longest. */
+  /** Passes the concurrency permit of a finished read to the read that has waited longest. */
   #releaseSlot(): void {
     for (const next of this.#waiting) {
       this.#waiting.delete(next);

@@ -1,3 +1,7 @@
+// Queues the clients that wait for a distributed lock, so that they try to acquire it one at a
+// time, in order. Each waiter has a "ticket", which sorts by when it began to wait. A "turn" tells
+// one waiter to try its compare-and-set on the lock's key now.
+
 import type { CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
 import { ttlOfLock } from '../../core/paxos/lock-value.js';
@@ -10,10 +14,14 @@ import type { ChangeBuffer } from '../../replica/commit/change-buffer.js';
 import type { HeldKey } from '../../replica/commit/held-key.js';
 import type { Context } from '../context.js';
 
-/** The time that a waiter has to take the lock. It may have died, so the next one is woken then. */
+/**
+ * How long a waiter has to acquire the lock. After that the next one gets a turn, because the
+ * waiter may have died.
+ */
 const TURN_MS = 100;
 /**
- * A waiter that misses its turn and comes back was only far away. Turns then double, up to this.
+ * A waiter that misses its turn and then returns was only slow. The turn duration then doubles, up
+ * to this limit.
  */
 const MAX_TURN_MS = 1_600;
 /** An empty queue is kept for this long, because it knows the state of the lock. */
@@ -24,19 +32,22 @@ type Time = Pick<Context, 'clock' | 'timers'>;
 
 interface Waiter {
   readonly ticket: Uint8Array;
+  /** False if the waiter gets its turn immediately on arrival. */
   hasWaited: boolean;
   readonly end: (result: Turn | KvError | undefined) => void;
 }
 
 /**
- * Clients that wait for locks on this node. If all of them tried when a lock is released, all but one
- * would waste a round, and chance would pick the winner. So only the oldest ticket gets a turn.
+ * The lock queues of this node. If all waiters tried when a lock is released, all but one would
+ * waste a Paxos round, and the winner would be random. Only the oldest ticket therefore gets a
+ * turn.
  *
- * A turn is advice: a compare-and-set decides who holds the lock. So a queue may go by this replica
- * alone, and may be lost at any time. Its waiters then bring their tickets to another node.
+ * A turn is only advisory: the compare-and-set decides who holds the lock. A queue may therefore
+ * rely on the local replica alone, and may be lost at any time. Its waiters then take their tickets
+ * to another node.
  */
 export class LockQueues {
-  /** By the hash of the key, which each write has at hand. */
+  /** Keyed by the hash of the lock's key, which every write has already computed. */
   readonly #queues = new Map<number, LockQueue>();
 
   constructor(
@@ -44,7 +55,7 @@ export class LockQueues {
     private readonly changes: Pick<ChangeBuffer, 'listeners'>,
   ) {}
 
-  /** Resolves with undefined if the ticket has had no turn within `waitMs`. */
+  /** Waits for the ticket's turn. Resolves with undefined if it gets none within `waitMs`. */
   wait(
     key: Uint8Array,
     ticket: Uint8Array,
@@ -59,6 +70,7 @@ export class LockQueues {
       this.changes.listeners.add(this.#stored);
     }
     if (queue?.key.equals(key) === true) return queue.wait(ticket, waitMs, signal);
+    // Either there are too many queues, or another lock's key has the same hash.
     return Promise.reject(new KvError('OVERLOADED', 'there is no room for a queue of this lock'));
   }
 
@@ -66,6 +78,7 @@ export class LockQueues {
     for (const queue of this.#queues.values()) queue.fail(error);
   }
 
+  /** Passes the records that the local replica has just stored to the queues of their keys. */
   readonly #stored = (winners: readonly HeldKey[]): void => {
     for (const { key, keyHash, winner } of winners) {
       const queue = this.#queues.get(keyHash);
@@ -80,20 +93,21 @@ export class LockQueues {
 }
 
 /**
- * A new queue assumes that its lock is free, and gives a turn at once. If that was wrong, the lost
- * compare-and-set stores the record again, and so the queue learns of it without a read.
+ * The queue of one lock. A new queue assumes that the lock is free, and grants a turn immediately.
+ * If that was wrong, the failed compare-and-set stores the record again, so the queue learns the
+ * lock's state without a read.
  */
 class LockQueue {
-  /** The oldest ticket first. */
+  /** Sorted by ticket, oldest first. */
   readonly #waiters: Waiter[] = [];
+  /** The version of the lock's last known change. */
   #changed = ZERO_VERSION;
   #hasRecord = false;
   #nextTurnAtMs = -Infinity;
   #turnMs = TURN_MS;
-  /**
-   * The ticket whose turn has not changed the lock yet, and the last one that let its turn pass.
-   */
+  /** The ticket that was last granted a turn, until the lock changes. */
   #inTurn: Uint8Array | undefined;
+  /** The ticket of the previous turn, if that turn ended without a change to the lock. */
   #passed: Uint8Array | undefined;
   #cancelTimer: CancelTimer | undefined;
 
@@ -130,6 +144,10 @@ class LockQueue {
     });
   }
 
+  /**
+   * Updates the queue from the lock's stored record. If the lock has changed, the next turn is due
+   * when its lease ends, or immediately if it was released.
+   */
   stored(record: Uint8Array): void {
     const changed = changedOf(record);
     const hasRecord = !isTombstone(record);
@@ -147,6 +165,10 @@ class LockQueue {
     this.drop();
   }
 
+  /**
+   * Grants a turn to the oldest waiter if one is due, and schedules the next turn or the removal of
+   * the empty queue.
+   */
   #advance(): void {
     const { clock, timers } = this.time;
     const nowMs = clock.monotonicMs();

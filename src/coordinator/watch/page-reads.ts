@@ -1,3 +1,7 @@
+// Builds the pages of changes that watches receive, within limits on size and time. It takes the
+// changed keys from the local replica's change buffer, starting at a position (an index into that
+// buffer), and reads their newest records.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import type { ReplicaGroup } from '../../core/cluster/replica-groups.js';
@@ -11,15 +15,19 @@ import type { GroupPage, RangeCall } from '../../io/messages/link.js';
 import { changedKeys, type ChangedKey, type ChangedKeys, type Watched } from './changed-keys.js';
 import { SharedReads, type FilledPage, type KeyReads } from './key-reads.js';
 
-/** Twice a page of a scan, so that changes have room behind one. A larger record is sent alone. */
+/**
+ * Twice the size of a scan page, so that changes still fit after a page of the initial scan. A
+ * larger record is sent alone.
+ */
 const PAGE_BYTES = 2 * 1024 * 1024;
-/** Keys that a page reads at once: before it knows how large their records are, and at most. */
+/** How many keys the first batch of a page reads concurrently, before record sizes are known. */
 const FIRST_READS = 32;
+/** The maximum size of the later batches. */
 const MOST_READS = 512;
-/** A call stops waiting this long before its deadline, to have time for its page. */
+/** A call stops waiting this long before its deadline, to leave time for building its page. */
 export const PAGE_MS = 1_000;
 
-/** One call, and the page that is being made for it. */
+/** One watch poll, and the page that is being built for it in `entries`. */
 export interface WatchCall extends Watched {
   readonly request: RangeCall;
   readonly deadlineMs: number;
@@ -37,7 +45,10 @@ export class PageReads {
     private readonly sizes: RecordSizes,
   ) {}
 
-  /** Calls that were woken together and ask the same get one page. They have no entries of a scan. */
+  /**
+   * Fills the page of a single watch. Calls that were woken together and have the same parameters
+   * share one page, which is safe because such calls have no entries from an initial scan.
+   */
   fill(call: WatchCall, from: number, shared = new SharedReads()): Promise<FilledPage> {
     const { epoch, entries, gte, lt } = call;
     const { level, keysOnly, limit } = call.request;
@@ -52,7 +63,10 @@ export class PageReads {
     return page;
   }
 
-  /** Fills the page of a group. A key that cannot be read only ends it, even if it is the first. */
+  /**
+   * Fills the page of a watch group (several watches that share a poll). A key that cannot be read
+   * ends the page instead of failing it, even if it is the first.
+   */
   async fillForGroup(
     call: WatchCall,
     from: number,
@@ -76,8 +90,9 @@ export class PageReads {
   }
 
   /**
-   * Adds the newest records of the keys, and returns the position that the page has reached. It
-   * ends before a key that does not fit or can't be read, so that none is skipped.
+   * Adds the newest records of the keys to `call.entries`, and returns the position that the page
+   * has reached. The page ends before a key that does not fit or cannot be read, so that no key is
+   * skipped.
    */
   async #read(call: WatchCall, { keys, end }: ChangedKeys, shared: SharedReads): Promise<number> {
     const { request, entries } = call;
@@ -86,6 +101,7 @@ export class PageReads {
     let answers: (KeyRecord | KvError)[] = [];
     let start = 0;
     for (const [i, { first }] of keys.entries()) {
+      // The current batch is used up, so read the next one, sized by the largest record so far.
       if (i === start + answers.length) {
         const isLate = this.clock.monotonicMs() > call.deadlineMs - PAGE_MS;
         if (i > 0 && (isLate || call.signal?.aborted === true)) return first;
@@ -101,7 +117,8 @@ export class PageReads {
       }
       const entry = request.keysOnly ? new KeyRecord(answer.key, headOf(answer.record)) : answer;
       largest = Math.max(largest, answer.record.length);
-      // A head keeps its whole record in memory, so it counts as that.
+      // With `keysOnly`, the entry is a view that keeps the full record in memory, so count the
+      // full size.
       bytes += answer.key.length + answer.record.length;
       if (bytes > PAGE_BYTES && entries.length > 0) return first;
       entries.push(entry);
@@ -109,7 +126,7 @@ export class PageReads {
     return end;
   }
 
-  /** The first of the keys that fill a page, as far as their sizes are known. */
+  /** Returns the leading keys that fill one page, judging by the record sizes that are known. */
   #fitting(keys: readonly ChangedKey[]): readonly ChangedKey[] {
     let bytes = 0;
     const last = keys.findIndex(

@@ -3,17 +3,22 @@ import { majority } from '../../core/quorums/consistency.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { Context } from '../context.js';
 
-/** Each check probes the peers, which is most of what idle watches cost. */
+/** Each check probes the peers, which accounts for most of the cost of idle watches. */
 const CHECK_MS = 200;
-/** Moving thousands of watches is expensive, so a feeder that is merely busy must not count. */
+/**
+ * How long the disk or a peer must be unresponsive. Moving thousands of watches is expensive, so a
+ * node that is merely busy must not count as stalled.
+ */
 const STALL_MS = 300;
 
 /**
- * A feeder whose disk hangs, or that is cut off in silence, sees no changes. Its watches would take
- * that for a quiet cluster. So while calls wait, it looks for both, and reports them.
+ * Detects that this node can no longer serve watches. If its disk hangs or it is silently cut off
+ * from its peers, it sees no changes, and clients would mistake that for an idle cluster. While
+ * watch calls are in flight, this class checks for both conditions and fails the calls, so that
+ * clients move to another node.
  *
- * The checks go on from one page to the next. Their probes also keep the usual answer times of peers
- * fresh: a peer that was frozen would otherwise be expected to take that long again.
+ * The checks continue from one page to the next. Their probes also keep the peers' typical response
+ * times current. Otherwise a peer that was once frozen would be expected to take that long again.
  */
 export class StallCheck {
   /** For each page that is in progress, the function that rejects it. */
@@ -26,7 +31,7 @@ export class StallCheck {
     private readonly onStalled: (error: KvError) => void,
   ) {}
 
-  /** Ends as `page` does, but rejects if the feeder stalls first. */
+  /** Settles as `page` does, but rejects if this node stalls first. */
   during<T>(page: Promise<T>): Promise<T> {
     this.#cancel ??= this.context.timers.every(CHECK_MS, this.#check);
     return new Promise((resolve, reject) => {
@@ -36,8 +41,8 @@ export class StallCheck {
   }
 
   /**
-   * A stall counts at its second check. After a blocked event loop, the first check runs before the
-   * answers are read.
+   * Reports a stall only if two consecutive checks find it. After a blocked event loop, the first
+   * check runs before pending responses are read.
    */
   readonly #check = (): void => {
     const problem = this.#problem();
@@ -52,7 +57,10 @@ export class StallCheck {
     this.#cancel = undefined;
   };
 
-  /** Probes the replicas of one partition only, so that the cost does not grow with the cluster. */
+  /**
+   * Returns the reason why this node seems stalled, or undefined. It probes the replicas of one
+   * partition only, so that the cost does not grow with the cluster.
+   */
   #problem(): string | undefined {
     const { clock, isDiskStalled } = this.context;
     if (isDiskStalled?.(STALL_MS) === true) return 'waits for its disk';

@@ -1,3 +1,7 @@
+// Parks the long polls of watches until a watched key changes, and then wakes them in rate-limited
+// batches. Changes come from the local replica's change buffer. A "position" is an index into that
+// buffer, valid within one "epoch". A watch group is a set of watches that share one poll.
+
 import type { CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
 import type { Epoch } from '../../core/watch/epoch.js';
@@ -8,16 +12,19 @@ import { changedKeys, isFor, type Watched } from './changed-keys.js';
 import { SharedReads } from './key-reads.js';
 import type { RegisteredRange, WatchGroup } from './watch-groups.js';
 
-/** A node begins at most this many pages a millisecond. More watchers get fewer, larger pages. */
+/**
+ * The maximum rate at which a node starts pages. With more watchers, each gets fewer, larger pages.
+ */
 const PAGES_PER_MS = 10;
 /** A lower rate saves CPU. It is used as long as the pause stays below `MAX_SLOW_PAUSE_MS`. */
 const SLOW_PAGES_PER_MS = 2;
 const MAX_SLOW_PAUSE_MS = 100;
 
-/** A call may make its page now. */
+/** Tells a call that it may build its page now. */
 export interface Woken {
   /** No entry before this position has a key that the call watches. */
   readonly from: number;
+  /** The read cache of all calls that were woken together. */
   readonly shared: SharedReads;
 }
 
@@ -26,17 +33,26 @@ interface Call extends Watched {
   readonly end: (result: Woken | KvError) => void;
 }
 
-/** The calls that wait for a change in one epoch. Each new entry is looked at once for all. */
+/**
+ * The calls that wait for a change in one epoch. Each new entry is examined once for all of them.
+ */
 export class WaitingCalls {
   readonly #calls = new Set<Call>();
-  /** Calls for which no entry before `#seen` has a watched key. */
+  /** The calls for which no entry before `#scannedTo` has a watched key, indexed by range. */
   readonly #idle = new RangeTable<Call>();
-  /** The same for polls of groups. Their ranges stay in `groupRanges` from one poll to the next. */
+  /**
+   * The idle polls of watch groups. Their ranges stay in `groupRanges` from one poll to the next.
+   */
   readonly #idlePolls = new Map<WatchGroup, Call>();
-  /** Calls that may make their page. They are woken together, so that they can share reads. */
+  /**
+   * The calls that are ready to build their page. They are woken together, so that they can share
+   * reads.
+   */
   readonly #due = new Set<Call>();
+  /** The position up to which entries have been matched against the idle calls. */
   #seen = 0;
   #isScheduled = false;
+  /** The earliest time of the next wakeup, which enforces the rate limit. */
   #notBeforeMs = 0;
 
   constructor(
@@ -75,7 +91,7 @@ export class WaitingCalls {
     });
   }
 
-  /** The epoch has new entries. */
+  /** Called when the epoch has new entries. */
   changed(): void {
     if (this.#calls.size > 0) this.#schedule();
   }
@@ -92,6 +108,8 @@ export class WaitingCalls {
 
   #scanNewEntries(): void {
     const { epoch } = this;
+    // If unexamined entries were evicted from the buffer, wake all calls, since any may have missed
+    // one.
     if (!epoch.remembers(this.#seen))
       for (const call of this.#calls) this.#makeDue(call, this.#seen);
     for (let at = this.#seen; at < epoch.position && this.#calls.size > this.#due.size; at++) {

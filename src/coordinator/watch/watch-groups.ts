@@ -1,3 +1,8 @@
+// The node's state for watch groups. A watch group is a set of watches of one client connection
+// that share a single long poll. Each poll carries only the ranges that were added or removed, so
+// the node remembers the rest. A "position" is an index into the node's change buffer, valid within
+// one "epoch".
+
 import { emptyPartitionSet, hasPartition, union } from '../../core/cluster/partition-set.js';
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import { KvError } from '../../core/errors.js';
@@ -13,6 +18,7 @@ const ENTRY_BYTES = 640;
 /** A group that is not polled for this long is dropped, because its client may be gone. */
 const KEEP_MS = 10_000;
 
+/** One watch in a group. `position` is where the watch was when it joined. */
 export interface RegisteredRange extends NamedRange, Pick<GroupRange, 'partitions' | 'position'> {
   readonly group: WatchGroup;
   /** The sequence number of the poll that added the range. */
@@ -28,18 +34,26 @@ export class WatchGroup {
   /** The sequence number and the position of the latest poll. */
   sequence = 0;
   position = 0;
-  /** Polls up to this sequence number must not wait. An interrupt may overtake its poll. */
+  /**
+   * Polls up to this sequence number must return without waiting. It is stored because the client's
+   * interrupt may arrive before the poll that it ends.
+   */
   interruptedUpTo = 0;
+  /** Whether a poll is in flight. */
   isPolled = false;
   cancelExpiry: CancelTimer | undefined;
 
   constructor(
     readonly id: string,
     readonly epoch: Epoch,
+    /** The access role of the client that created the group. */
     readonly role: object | undefined,
   ) {}
 
-  /** Whether a range needs the entry at `position`. Only new ranges can be behind the group. */
+  /**
+   * Whether any range needs the change to key `name` at `position`. Only ranges that the latest
+   * poll added can be behind the group's position.
+   */
   needs(name: string, partition: number, position: number): boolean {
     return this.table.some(
       name,
@@ -64,15 +78,19 @@ export class WatchGroups {
     return [...this.#groups.values()].filter(({ isPolled }) => isPolled);
   }
 
-  /** Finds a group only for the role that was allowed to read its ranges. */
+  /**
+   * Returns the request's group, but only if the request has the role that was authorized to read
+   * its ranges.
+   */
   find({ group: { id }, role }: NodeGroupPoll): WatchGroup | undefined {
     const group = this.#groups.get(id);
     return group?.role === role ? group : undefined;
   }
 
   /**
-   * Begins a poll, which {@link endPoll} or {@link drop} must follow. Throws STALE if the node may
-   * have other ranges than the client assumes. The latest poll may be repeated.
+   * Begins a poll, which {@link endPoll} or {@link drop} must follow. The poll must be the next in
+   * sequence, or repeat the latest one. Throws STALE if the node's ranges may differ from those
+   * that the client assumes.
    */
   beginPoll(request: NodeGroupPoll, epoch: Epoch): WatchGroup {
     const { id, sequence, position, removed } = request.group;
@@ -92,14 +110,14 @@ export class WatchGroups {
     return group;
   }
 
-  /** Returns false if the node has no memory for the range. */
+  /** Adds or replaces a range. Returns false if the node has no memory for it. */
   add(group: WatchGroup, { id, gte, lt, partitions, position }: GroupRange): boolean {
     this.#remove(group, id);
     if (!this.#reserve(ENTRY_BYTES + gte.length + lt.length)) return false;
     const range = {
       gte: nameOfKey(gte),
       lt: nameOfKey(lt),
-      // Copied, because a view would keep the whole frame in memory.
+      // Copied, because a view would keep the whole network message in memory.
       partitions: new Uint8Array(partitions),
       position,
       group,

@@ -1,9 +1,13 @@
+// Encodes, validates and compares the access record: the single stored record that holds a
+// cluster's custom roles and certificate revocations.
+
 import { invalidArgument } from '../errors.js';
 import { reservedKey } from '../reserved-keys.js';
 import { BUILT_IN_ROLES, type RoleRules } from './grant.js';
 
 export const ACCESS_KEY = reservedKey('access');
 
+/** The highest rate limit that a role may have, in calls per second. */
 export const MAX_PER_SECOND = 10_000_000;
 const MAX_ROLES = 256;
 const MAX_PREFIXES = 16;
@@ -18,7 +22,10 @@ const NAME = /^[\w.-]{1,64}$/;
  */
 export interface AccessRecord {
   readonly roles: ReadonlyMap<string, RoleRules>;
-  /** By name, in milliseconds since 1970. Certificates that were issued earlier are refused. */
+  /**
+   * The revocation time of each identity name, in Unix milliseconds. Certificates for that name
+   * that were issued earlier are rejected.
+   */
   readonly revoked: ReadonlyMap<string, number>;
 }
 
@@ -36,7 +43,10 @@ export function encodeAccess(record: AccessRecord): Uint8Array {
   return Buffer.from(JSON.stringify(accessToJson(record)));
 }
 
-/** Throws INVALID_ARGUMENT with the field. No message quotes a value: it may be a secret. */
+/**
+ * Parses and validates an access record. Throws INVALID_ARGUMENT, naming the invalid field. Error
+ * messages never quote a value, because it may be a secret.
+ */
 export function decodeAccess(bytes: Uint8Array): AccessRecord {
   let json: unknown;
   try {
@@ -59,7 +69,9 @@ export function decodeAccess(bytes: Uint8Array): AccessRecord {
   return record;
 }
 
-/** Undefined if the bytes are invalid. A release without these checks may have stored them. */
+/**
+ * Returns undefined if the bytes are invalid. A release without these checks may have stored them.
+ */
 export function decodeAccessIfValid(bytes: Uint8Array): AccessRecord | undefined {
   try {
     return decodeAccess(bytes);
@@ -85,11 +97,12 @@ export function listRemovedRules(before: AccessRecord, after: AccessRecord): Rem
   });
 }
 
+/** Returns the prefixes that do not fall under any of the `covering` prefixes. */
 function notCovered(prefixes: readonly string[], by: readonly string[]): string[] {
   return prefixes.filter((prefix) => !by.some((other) => prefix.startsWith(other)));
 }
 
-/** Each difference between two records, in words. */
+/** Returns a human-readable description of each difference between two access records. */
 export function describeChanges(before: AccessRecord, after: AccessRecord): string[] {
   const changes: string[] = [];
   for (const [name, rules] of after.roles) {
@@ -152,7 +165,8 @@ function rulesOf(field: string, json: unknown): RoleRules {
 function prefixesOf(field: string, json: unknown): string[] {
   if (!Array.isArray(json)) throw invalidArgument(field, 'must be a list of prefixes');
   return json.map((prefix: unknown) => {
-    // Half a surrogate pair has no UTF-8, and would stand for other bytes than it shows.
+    // A lone surrogate has no UTF-8 encoding, so the prefix would match different bytes than it
+    // shows.
     if (typeof prefix !== 'string' || /\p{Surrogate}/u.test(prefix)) {
       throw invalidArgument(field, 'each prefix must be text');
     }
@@ -166,7 +180,8 @@ function prefixesOf(field: string, json: unknown): string[] {
 
 function timeOf(field: string, json: unknown): number {
   const atMs = typeof json === 'string' ? Date.parse(json) : Number.NaN;
-  // Date.parse also takes local times, on which nodes would disagree, and 30 February.
+  // Date.parse also accepts local times, on which nodes would disagree, and dates like February 30.
+  // Requiring the text to round-trip rules out both.
   if (
     Number.isNaN(atMs) ||
     ![timeText(atMs), timeText(atMs).replace('.000', '')].includes(String(json))
@@ -180,6 +195,7 @@ function timeText(atMs: number): string {
   return new Date(atMs).toISOString();
 }
 
+/** Parses a JSON object whose keys are role or identity names into a map. */
 function byName<T>(
   field: string,
   json: unknown,
@@ -196,7 +212,7 @@ function byName<T>(
   return new Map(entries.map(([name, value]) => [name, valueOf(`${field}.${name}`, value)]));
 }
 
-/** Refuses unknown fields: a misspelt `revoked` or `perSecond` would otherwise allow too much. */
+/** Rejects unknown fields, because a misspelled `revoked` or `perSecond` would allow too much. */
 function fieldsOf(field: string, json: unknown, known: readonly string[]): Record<string, unknown> {
   const fields = objectOf(field, json);
   if (Object.keys(fields).every((name) => known.includes(name))) return fields;

@@ -1,14 +1,16 @@
-/** What a verified certificate of this cluster says about its holder. */
+// Types that identify the client or peer behind an incoming call, for access control.
+
+/** The identity stated in a verified TLS certificate of this cluster. */
 export interface Principal {
   readonly role: string;
   readonly name: string;
   /** The serial number of the certificate, in hexadecimal. */
   readonly serial: string;
-  /** From when the certificate is valid, in milliseconds since 1970. */
+  /** The start of the certificate's validity period, in Unix milliseconds. */
   readonly notBeforeMs: number;
 }
 
-/** Who is at the other end of a connection. */
+/** The remote end of a connection. */
 export interface Caller {
   /** The remote `ADDRESS:PORT`. */
   readonly from: string;
@@ -17,7 +19,7 @@ export interface Caller {
 }
 
 /**
- * Finds a caller by the remote address of a call. Undefined if no such connection was accepted, or
- * if it has been closed. Such a call is refused.
+ * Looks up the caller by a call's remote address. Returns undefined if no such connection was
+ * accepted or it has been closed, in which case the call is rejected.
  */
 export type CallerOf = (from: string) => Caller | undefined;

@@ -1,16 +1,26 @@
+// Role-based authorization: the key prefixes that a role may read and write, and the built-in
+// roles. A node checks each client call against the grant of the caller's role.
+
 import { isReserved } from '../reserved-keys.js';
 import { compareKeys, hasPrefix, prefixEnd } from '../scans/key-range.js';
 
-/** What a role may do with keys. The empty prefix covers all keys of users. */
+/** The permissions of a role, as key prefixes. The empty prefix covers all user keys. */
 export interface RoleRules {
   readonly read: readonly string[];
-  /** Prefixes to write. They are readable too: a compare-and-set that loses returns the value. */
+  /**
+   * Writable prefixes. They are also readable, because a failed compare-and-set returns the value.
+   */
   readonly write: readonly string[];
-  /** Calls a second on each node, by all identities of the role together. Absent: no limit. */
+  /**
+   * The limit on calls per second to each node, shared by all identities with the role. Default: no
+   * limit.
+   */
   readonly perSecond?: number;
 }
 
-/** The rules of a role, ready to be checked for each call. */
+/**
+ * A role's rules with the prefixes converted to bytes, so that each call can be checked quickly.
+ */
 export class Grant {
   readonly #readable: readonly Uint8Array[];
   readonly #writable: readonly Uint8Array[];
@@ -32,9 +42,8 @@ export class Grant {
   }
 
   /**
-   * Whether the range lies within one readable prefix. An empty `lt` is the end of all keys. A
-   * wider range is refused as a whole: if forbidden keys were only left out, they would look
-   * absent.
+   * Whether the range lies within one readable prefix. An empty `lt` means no upper bound. A wider
+   * range is rejected entirely, because forbidden keys would look absent if they were just omitted.
    */
   mayScan(gte: Uint8Array, lt: Uint8Array): boolean {
     return this.#readable.some((prefix) => {
@@ -57,6 +66,7 @@ export const BUILT_IN_ROLES: ReadonlyMap<string, Grant> = new Map([
   ['node', ADMIN_GRANT],
 ]);
 
+/** Whether the key has one of the prefixes. Keys reserved for internal use are never covered. */
 function covers(prefixes: readonly Uint8Array[], key: Uint8Array): boolean {
   for (let i = 0; i < prefixes.length; i++) {
     if (hasPrefix(key, prefixes[i] as Uint8Array)) return !isReserved(key);

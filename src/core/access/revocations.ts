@@ -1,16 +1,19 @@
 import type { Principal } from './caller.js';
 
 /**
- * The revocations that are in force on a node. Whoever accepts or opens a connection asks here, and
- * asks again about the open ones after each change.
+ * The certificate revocations that are in force on a node. Code that accepts or opens a connection
+ * checks the remote certificate here, and rechecks its open connections after each change.
  */
 export class Revocations {
+  /**
+   * The revocation time of each identity name. Certificates that were issued earlier are revoked.
+   */
   #revokedAtMs: ReadonlyMap<string, number> = new Map();
   readonly #listeners = new Set<() => void>();
 
   /**
-   * Why the certificate is refused; undefined if it is not revoked. The text has both times,
-   * because they come from the clocks of two machines.
+   * Returns the reason for rejecting a certificate, or undefined if it is not revoked. The message
+   * includes both times, because they come from the clocks of different machines.
    */
   refusalOf({ name, notBeforeMs }: Pick<Principal, 'name' | 'notBeforeMs'>): string | undefined {
     const atMs = this.#revokedAtMs.get(name);

@@ -1,6 +1,9 @@
 import { BUILT_IN_ROLES, Grant, type RoleRules } from './grant.js';
 
-/** A role on one node. All its connections share this object, and so its rate. */
+/**
+ * A role's permissions and rate limiter on one node. All connections with that role share this
+ * object, and therefore the rate limit.
+ */
 export interface Role {
   readonly grant: Grant;
   readonly rate: RateLimit | undefined;
@@ -8,7 +11,10 @@ export interface Role {
 
 export type Roles = ReadonlyMap<string, Role>;
 
-/** The built-in and the custom roles. A rate that has not changed goes on counting. */
+/**
+ * Builds the table of built-in and custom roles. A role whose rate limit is unchanged keeps its
+ * token bucket from the `previous` table.
+ */
 export function rolesOf(custom: ReadonlyMap<string, RoleRules>, before?: Roles): Roles {
   const roles = new Map<string, Role>();
   for (const [name, rules] of custom) {
@@ -22,14 +28,14 @@ export function rolesOf(custom: ReadonlyMap<string, RoleRules>, before?: Roles):
   return roles;
 }
 
-/** A token bucket that holds the calls of one second, and is full at first. */
+/** A token bucket that holds one second's worth of calls, and starts full. */
 class RateLimit {
   #tokens = 0;
   #filledAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(readonly perSecond: number) {}
 
-  /** Whether one more call is allowed. `nowMs` is a time on the monotonic clock. */
+  /** Takes a token for one call, or returns false if there is none. `nowMs` is monotonic time. */
   take(nowMs: number): boolean {
     const earned = ((nowMs - this.#filledAtMs) * this.perSecond) / 1_000;
     this.#tokens = Math.min(this.#tokens + earned, this.perSecond);

@@ -1,8 +1,11 @@
+// Detects clock skew by comparing a clock with those of the other nodes. Nodes use this during
+// gossip to decide whether their own clock is wrong, and the SDK uses it to correct its clock.
+
 /** What a node concludes about its own clock. */
 export interface ClockHealth {
   /**
-   * How far the clock is from the median of the cluster. Positive: it is behind and should be set
-   * forward.
+   * The clock's distance from the cluster's median. A positive value means that the clock is
+   * behind.
    */
   readonly offsetMs: number;
   /** Whether the clock is more than `maxDriftMs` off. The node then coordinates no writes. */
@@ -10,15 +13,14 @@ export interface ClockHealth {
 }
 
 /**
- * Compares the clock of a node with those of the peers that it can reach. `offsetsMs` are the
- * clocks of the peers minus its own. The node itself counts too, with offset 0.
+ * Compares a node's clock with those of its reachable peers. Each of `offsetsMs` is a peer's clock
+ * minus the node's own. The node itself also counts, with an offset of 0.
  *
- * The median stays right as long as fewer than half of the clocks are wrong. With an even number
- * of clocks it lies somewhere between the two middle ones. A clock anywhere in that interval
- * counts as right. So if two nodes disagree, neither is blamed, and a single node is always
- * healthy.
+ * The median is correct as long as fewer than half of the clocks are wrong. With an even number of
+ * clocks, any time between the two middle ones counts as correct. So if two nodes disagree, neither
+ * is blamed, and a single node is always healthy.
  *
- * `offsetMs` is the distance from the node's own clock to that interval.
+ * The resulting `offsetMs` is the distance from the node's own clock to that interval.
  */
 export function checkClockHealth(offsetsMs: readonly number[], maxDriftMs: number): ClockHealth {
   const [low, high] = middle([0, ...offsetsMs]);
@@ -27,8 +29,8 @@ export function checkClockHealth(offsetsMs: readonly number[], maxDriftMs: numbe
 }
 
 /**
- * The offset that an SDK adds to its own clock: the median of the healthy nodes that it knows, or
- * 0.
+ * Returns the offset that the SDK adds to its own clock: the median offset of the healthy nodes
+ * that it knows, or 0 if there are none.
  */
 export function medianOffset(healthyOffsetsMs: readonly number[]): number {
   if (healthyOffsetsMs.length === 0) return 0;
@@ -37,16 +39,16 @@ export function medianOffset(healthyOffsetsMs: readonly number[]): number {
 }
 
 /**
- * The latest time that the clocks of half of all members have reached, and of at least two. So
- * neither one wrong clock nor a minority of them can move it ahead. Half is enough, because one of
- * two regions must be able to go on alone. -Infinity if too few clocks are known.
+ * Returns the latest time that the clocks of at least half of the members, and at least two, have
+ * reached. Neither one wrong clock nor a minority can move it ahead. Half is enough, because one of
+ * two regions must be able to continue alone. Returns -Infinity if too few clocks are known.
  */
 export function findConfirmedTime(knownClocksMs: readonly number[], members: number): number {
   const needed = Math.max(Math.ceil(members / 2), 2);
   return knownClocksMs.toSorted((a, b) => b - a)[needed - 1] ?? -Infinity;
 }
 
-/** The two middle values. They are the same if the count is odd. */
+/** Returns the two middle values, which are the same if the count is odd. */
 function middle(values: readonly number[]): readonly [low: number, high: number] {
   const sorted = values.toSorted((a, b) => a - b);
   const half = sorted.length >> 1;

@@ -1,3 +1,7 @@
+// The hybrid logical clock (HLC) with which nodes and SDKs assign versions to writes, and the rules
+// for how far a version may be from a node's wall clock. A "stamp" is a version that a clock
+// issued.
+
 import { invariant } from '../invariant.js';
 import { MAX_RETRY_AGE_MS, REPLICA_DRIFT_FACTOR } from '../limits.js';
 import {
@@ -9,8 +13,8 @@ import {
 } from '../records/version.js';
 
 /**
- * Eight random bytes as two unsigned 32-bit numbers. They are drawn at every start and never
- * stored, so no two clocks share them.
+ * A writer id, which makes a clock's versions unique: eight random bytes, as two unsigned 32-bit
+ * numbers. It is generated at every start and never stored, so no two clocks share it.
  */
 export interface Writer {
   readonly hi: number;
@@ -18,10 +22,10 @@ export interface Writer {
 }
 
 /**
- * The version that follows `last` at wall time `wallMs`. If the wall clock is ahead of `last`, the
- * version has that time. Otherwise the logical counter rises by one, and when it is full, the wall
- * part rises by one millisecond. So the result is always above `last`, even if the wall clock went
- * back. Fractions of a millisecond are dropped.
+ * Returns the version that follows `last` at wall time `wallMs`. If the wall clock is ahead of
+ * `last`, the version has that time. Otherwise the logical counter is incremented, and when it
+ * overflows, the wall time advances by one millisecond. So the result is always above `last`, even
+ * if the wall clock went backwards. Fractions of a millisecond are dropped.
  *
  * This is the send rule of Kulkarni et al. 2014 ("Logical Physical Clocks", figure 5). Their
  * receive rule first takes the greater of the last issued and the received version, and then does
@@ -42,12 +46,12 @@ export function driftMs(version: Version, nowMs: number): number {
 }
 
 /**
- * Whether a coordinator accepts a stamp of a client.
+ * Whether a coordinator accepts a version that a client stamped.
  *
  * A stamp far ahead of real time would hide all correct writes until real time reaches it. So it
- * may be at most `maxDriftMs` ahead of the coordinator's clock. A stamp may be as far behind as
- * the longest retry, because a retry keeps the stamp of the first attempt. An older stamp comes
- * from a wrong clock, and the write would lose to almost any record without anybody noticing.
+ * may be at most `maxDriftMs` ahead of the coordinator's clock. It may be behind by as long as a
+ * write can be retried, because a retry keeps the stamp of the first attempt. An older stamp comes
+ * from a wrong clock, and the write would silently lose to almost any record.
  */
 export function admitsClientStamp(version: Version, nowMs: number, maxDriftMs: number): boolean {
   const drift = driftMs(version, nowMs);
@@ -55,21 +59,21 @@ export function admitsClientStamp(version: Version, nowMs: number, maxDriftMs: n
 }
 
 /**
- * The highest wall time that a coordinator accepts when its clock shows `nowMs`. A version above
- * it was stamped by a wrong clock, so it may be older than a version that is stamped now.
+ * Returns the highest wall time that a coordinator accepts when its clock shows `nowMs`. A version
+ * above it was stamped by a wrong clock, so its write may be older than one that is stamped now.
  */
 export function reachMs(nowMs: number, maxDriftMs: number): number {
   return nowMs + maxDriftMs;
 }
 
 /**
- * Whether a replica accepts a new write of a coordinator.
+ * Whether a replica accepts a new write from a coordinator.
  *
- * A coordinator within `maxDriftMs` of the median accepts stamps up to `maxDriftMs` ahead of
- * itself, and this replica may be `maxDriftMs` behind the median. So the bound is {@link
- * REPLICA_DRIFT_FACTOR} times that, and every healthy replica accepts what a healthy coordinator
- * does. There is no bound behind, because the coordinator has already checked it, and a stamp only
- * gets older on its way.
+ * A coordinator within `maxDriftMs` of the median clock accepts stamps up to `maxDriftMs` ahead of
+ * itself, and this replica may be `maxDriftMs` behind the median. So the bound is
+ * {@link REPLICA_DRIFT_FACTOR} times `maxDriftMs`, and every healthy replica accepts what a healthy
+ * coordinator does. There is no lower bound, because the coordinator has already checked it, and a
+ * stamp only gets older in transit.
  */
 export function admitsCoordinatorStamp(
   version: Version,
@@ -88,11 +92,14 @@ export interface HybridClockOptions {
   /** How far beyond the wall clock an observed version may move this clock. */
   readonly maxDriftMs: number;
   /**
-   * All stamps are above this. A restarted node passes {@link lastVersionOf} the limit that it
-   * finds on disk.
+   * All stamps are above this version. A restarted node passes {@link maxVersionAt} of the limit
+   * that it finds on disk.
    */
   readonly after?: Version;
-  /** The limit that is on disk. Default: none, for an SDK, which stores nothing. */
+  /**
+   * The persisted upper bound on the wall time of stamps. Default: none, as for the SDK, which
+   * stores nothing.
+   */
   readonly limitMs?: number;
 }
 
@@ -157,9 +164,9 @@ export class HybridClock {
   }
 
   /**
-   * Starts again at `after`, which may be lower than stamps that were issued. A node needs this
-   * when its wall clock was ahead and has been set back. A new `writer` ensures that no version is
-   * issued twice. The clock issues no stamp until its limit is raised again.
+   * Restarts the clock at `after`, which may be below stamps that were already issued. A node needs
+   * this when its wall clock was ahead and has been set back. The new `writer` ensures that no
+   * version is issued twice. The clock issues no stamp until its limit is raised again.
    */
   startOver(after: Version, writer: Writer): void {
     this.#latest = after;

@@ -2,12 +2,12 @@ import { createHash } from 'node:crypto';
 import type { Member } from './placement.js';
 
 /**
- * Identifies a cluster by its name, its replication factor, and the ids and zones of its first
- * member list. Addresses are left out, because they may change. The id is the first 16 hexadecimal
- * characters of a SHA-256.
+ * Computes the id that nodes compare to check that they belong to the same cluster. It is the first
+ * 16 hexadecimal characters of a SHA-256 of the cluster's name, its replication factor, and the ids
+ * and zones of its initial members. Addresses are left out, because they may change.
  *
- * If two nodes had different member lists, they would place the same key on different replicas.
- * Their cluster ids differ, so they refuse each other.
+ * Two nodes that started with different member lists would place the same key on different
+ * replicas. Their cluster ids differ, so they reject each other.
  */
 export function clusterIdOf(
   name: string,

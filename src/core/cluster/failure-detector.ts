@@ -1,7 +1,10 @@
-/** How many round trips are remembered. */
+// Computes the timeout for gossip's probes of one peer, from the round-trip times of earlier
+// probes.
+
+/** The number of recent round trips that are kept. */
 const WINDOW = 32;
 /**
- * At this many standard deviations above the mean, phi is 8: only one answer in a hundred million
+ * At this many standard deviations above the mean, phi is 8: only one response in a hundred million
  * would take longer.
  */
 const LOST_DEVIATIONS = 5.225;
@@ -9,19 +12,22 @@ const LOST_DEVIATIONS = 5.225;
 export interface DetectorBounds {
   /** The timeout of a probe before any round trip was measured. */
   readonly untriedMs: number;
-  /** The least standard deviation to assume: processes and disks stall even on a steady link. */
+  /**
+   * The minimum standard deviation to assume, because processes and disks stall even on a steady
+   * link.
+   */
   readonly leastDeviationMs: number;
-  /** The longest timeout of a probe, however slow the link has been. */
+  /** The maximum timeout of a probe, however slow the link has been. */
   readonly mostMs: number;
 }
 
 /**
- * A phi accrual failure detector (Hayashibara et al. 2004) for one link. It learns from the round
- * trips of answered probes how long an answer takes.
+ * A phi accrual failure detector (Hayashibara et al. 2004) for one link. It learns how long a
+ * response takes from the round trips of successful probes.
  *
- * phi = n means: if the link is as it was, the probability that an answer still arrives is 10^-n.
- * Only the time at which phi reaches 8 is needed. It follows from Akka's logistic approximation of
- * the normal distribution.
+ * phi = n means that if the link is unchanged, the probability that a response still arrives is
+ * 10^-n. Only the time at which phi reaches 8 is needed. It follows from Akka's logistic
+ * approximation of the normal distribution.
  */
 export class FailureDetector {
   readonly #roundTripsMs: number[] = [];
@@ -45,7 +51,7 @@ export class FailureDetector {
     this.#deviationMs = Math.max(Math.sqrt(squares / count), this.bounds.leastDeviationMs);
   }
 
-  /** How long to wait for an answer before asking other nodes whether they can reach the peer. */
+  /** How long to wait for a response before asking other nodes whether they can reach the peer. */
   get timeoutMs(): number {
     return Math.min(this.#meanMs + LOST_DEVIATIONS * this.#deviationMs, this.bounds.mostMs);
   }

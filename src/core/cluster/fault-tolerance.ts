@@ -1,3 +1,6 @@
+// Computes what fraction of the keys stays available at each consistency level when nodes or zones
+// fail. kvctl reports this, and a node uses it to decide whether it is cut off from the cluster.
+
 import { isLocal, majority, neededReplicas, type Consistency } from '../quorums/consistency.js';
 import { PARTITIONS, type Member, type Placement } from './placement.js';
 
@@ -9,18 +12,21 @@ export interface LevelInZone {
 
 export const QUORUM: LevelInZone = { level: 'QUORUM', zone: '' };
 
-/** The shares of all keys, from 0 to 1, that one level serves. */
+/** The fraction of all keys, from 0 to 1, that is available at one consistency level. */
 export interface Tolerance extends LevelInZone {
   readonly now: number;
-  /** After the loss of the node that matters most. */
+  /** The fraction after the worst-case loss of one more node. */
   readonly afterNodeLoss: number;
-  /** After the loss of the zone that matters most. A LOCAL level loses its own zone last. */
+  /**
+   * The fraction after the worst-case loss of a zone. For a LOCAL level, the client's own zone is
+   * assumed to survive, unless it is the only one.
+   */
   readonly afterZoneLoss: number;
 }
 
 /**
- * The share of all keys, from 0 to 1, that a level serves while these nodes are unavailable. Keys
- * are spread by hash, so each partition counts the same.
+ * Returns the fraction of all keys, from 0 to 1, that a level can serve while the given nodes are
+ * unavailable. Keys are spread by hash, so all partitions have the same weight.
  */
 export function servedShare(
   { members, preference }: Placement,
@@ -53,13 +59,13 @@ export function hasRegionalQuorum(
 }
 
 /**
- * Whether a node that cannot reach these members should take no traffic. That is so if it serves no
- * keys at QUORUM, or if it is on the worse side of what may be a network partition: without a
- * majority of the members, and with fewer keys than the others could serve. A node with a regional
- * quorum is never cut off.
+ * Whether a node that cannot reach the given members should receive no traffic. That is the case if
+ * it can serve no keys at QUORUM, or if it is on the worse side of a possible network partition: it
+ * lacks a majority of the members, and can serve fewer keys than the other side. A node with a
+ * regional quorum is never cut off.
  *
- * Requiring all keys would turn a partial outage into a full one, because every survivor would
- * leave the load balancer.
+ * Requiring a node to serve all keys would turn a partial outage into a full one, because every
+ * survivor would leave the load balancer.
  */
 export function isCutOff(
   placement: Placement,
@@ -74,14 +80,15 @@ export function isCutOff(
   return (ownShare === 0 || isOnWorseSide) && !hasRegionalQuorum(placement, nodeId, unreached);
 }
 
-/** Whether the answer of this member counts towards the level. */
+/** Whether this member's response counts toward the consistency level. */
 export function countsFor({ level, zone }: LevelInZone, member: Member): boolean {
   return !isLocal(level) || member.zone === zone;
 }
 
 /**
- * What the common levels serve now, and after one more failure. `findUnavailable` is asked for each
- * level, because a zone that is cut off from the others still serves its LOCAL levels.
+ * Reports the availability of the common levels, now and after one more failure. `findUnavailable`
+ * is called for each level, because a zone that is cut off from the others still serves its LOCAL
+ * levels.
  */
 export function reportTolerance(
   placement: Placement,
@@ -109,7 +116,7 @@ export function reportTolerance(
   });
 }
 
-/** The names of all zones, sorted. */
+/** Returns the names of all zones, sorted. */
 export function zonesOf(members: readonly Member[]): string[] {
   return [...new Set(members.map(({ zone }) => zone))].sort();
 }

@@ -1,10 +1,14 @@
+// Feature flags for rolling upgrades. Each release supports a set of named features. A feature that
+// changes the stored format may be used only after the upgrade is *finalized*, which rules out a
+// downgrade. (Compare cluster versions in CockroachDB.)
+
 import { majority } from '../quorums/consistency.js';
 import type { Placement } from './placement.js';
 
 /**
- * Features that change what is stored. An earlier release would misread such data, so no node
- * uses them until the upgrade is finalized. `finalize` is folder format 5 itself: a release that
- * knows it refuses folders and clusters that need more than it knows.
+ * Features that change what is stored. An earlier release would misread such data, so no node uses
+ * them until the upgrade is finalized. The `finalize` feature is this mechanism itself (data folder
+ * format 5): a release that supports it rejects folders and clusters that need unknown features.
  */
 const FORMAT_FEATURES: ReadonlySet<string> = new Set(['finalize', 'member-list', 'transactions']);
 
@@ -17,27 +21,30 @@ export function featuresForReplication(replication: number): string[] {
   return replication > 5 ? ['nine-replicas'] : [];
 }
 
-/** How far finalizing has come on one node. Both lists only grow. */
+/** The progress of finalization on one node. Both lists only grow. */
 export interface Finalized {
-  /** What a release must know to open this node's folder, or to work with this node. */
+  /**
+   * The features that a release must support to open this node's folder, or to work with this node.
+   */
   readonly needs: readonly string[];
-  /** The features of `needs` that every member has on disk. Only these may be used. */
+  /** The features in `needs` that every member has recorded on disk. Only these may be used. */
   readonly final: readonly string[];
 }
 
 export interface Features extends Finalized {
-  /** The features of the node's release. */
+  /** The features that the node's release supports. */
   readonly knows: readonly string[];
 }
 
 /** Assumed for a node that names no features, such as one of release 0.1.0. */
 export const NO_FEATURES: Features = { knows: [], needs: [], final: [] };
 
+/** Returns the names in `wanted` that are not in `present`. */
 export function missingFrom(present: readonly string[], wanted: readonly string[]): string[] {
   return wanted.filter((name) => !present.includes(name));
 }
 
-/** The features that wait for `kvctl cluster finalize` on this node. */
+/** Lists the features that are waiting for `kvctl cluster finalize` on this node. */
 export function pendingOf({ knows, final }: Features): string[] {
   return missingFrom(final, formatFeaturesOf(knows));
 }
@@ -46,7 +53,7 @@ export function formatFeaturesOf(knows: readonly string[]): string[] {
   return knows.filter((name) => FORMAT_FEATURES.has(name));
 }
 
-/** The union of both. Returns `own` itself if `other` adds nothing. */
+/** Returns the union of two states, or `own` itself if `other` adds nothing. */
 export function joinFinalized(own: Finalized, other: Finalized): Finalized {
   const final = [...new Set([...own.final, ...other.final])].sort();
   const needs = [...new Set([...own.needs, ...other.needs, ...final])].sort();
@@ -54,7 +61,10 @@ export function joinFinalized(own: Finalized, other: Finalized): Finalized {
   return isSame ? own : { needs, final };
 }
 
-/** Why the node is too old for a cluster that needs these features; undefined if it is not. */
+/**
+ * Explains why the node's release is too old for a cluster that needs these features. Returns
+ * undefined if it is not.
+ */
 export function whyTooOld(
   nodeId: string,
   knows: readonly string[],
@@ -68,8 +78,8 @@ export function whyTooOld(
 /**
  * Whether the other members may finalize without the `dead` ones.
  *
- * The dead may come back with the earlier release. The others refuse them then, but they would
- * still work with each other. So they must not be a majority of the replicas of any partition, and
+ * The dead members may come back with the earlier release. The others then reject them, but they
+ * would still work with each other. So they must not be a majority of any partition's replicas, and
  * the others must be a majority of the members.
  */
 export function mayFinalizeWithout(placement: Placement, dead: readonly string[]): boolean {

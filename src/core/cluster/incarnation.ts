@@ -1,14 +1,17 @@
+// An incarnation is an id that a node changes whenever it may have lost writes that it
+// acknowledged, for example with its disk. Coordinators use it to discard responses from before the
+// loss, which must not count toward a quorum.
+
 import { compareBytesAt } from '../records/version.js';
 
 /**
- * An incarnation is an id of a node and its data folder: 6 bytes of wall time in ms and 2 random
- * bytes. A later one is greater, byte by byte. A node takes a new incarnation when it has
- * forgotten something that it may have acknowledged.
+ * An incarnation is 6 bytes of wall time in milliseconds, followed by 2 random bytes. Later
+ * incarnations are greater in byte order.
  */
 export const INCARNATION_BYTES = 8;
 const WALL_BYTES = 6;
 
-/** How many random bytes {@link incarnationAfter} needs. */
+/** The number of random bytes that {@link nextIncarnation} needs. */
 export const INCARNATION_CHANCE_BYTES = INCARNATION_BYTES - WALL_BYTES;
 
 /** Negative if `a` is the earlier incarnation, positive if it is the later one. */
@@ -16,7 +19,10 @@ export function compareIncarnations(a: Uint8Array, b: Uint8Array): number {
   return compareBytesAt(a, 0, b, 0, INCARNATION_BYTES);
 }
 
-/** An incarnation that begins at `wallMs`, or just after `earlier` if the clock has gone back. */
+/**
+ * Creates an incarnation that starts at `wallMs`, or just after `earlier` if the clock has gone
+ * backwards.
+ */
 export function incarnationAfter(
   earlier: Uint8Array | undefined,
   wallMs: number,

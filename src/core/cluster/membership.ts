@@ -1,66 +1,75 @@
+// The state of the SWIM gossip protocol on one node: which members it considers alive, suspect or
+// dead, and which updates it still has to spread. maintenance/gossip sends the messages.
+
 /**
- * What gossip says about one member. The higher generation is newer. If generations are equal, the
- * worse status wins.
+ * What gossip says about one member (`Rumour` in the proto file). The update with the higher
+ * generation is newer. If the generations are equal, the worse status wins.
  */
 export interface Rumour {
   readonly nodeId: string;
   /** `host:port`. A member may return with another address. */
   readonly address: string;
   /**
-   * Grows with every start of the node, and whenever the node refutes a suspicion. 0: nobody has
-   * heard from it yet.
+   * Increases whenever the node starts or refutes a suspicion, like SWIM's incarnation number. 0
+   * means that no node has heard from it yet.
    */
   readonly generation: number;
   readonly status: MemberStatus;
 }
 
 /**
- * `suspect`: the member did not answer, and may still refute that. `dead`: it did not refute it in
- * time. Neither changes placement.
+ * `suspect`: the member did not respond, and may still refute the suspicion. `dead`: it did not
+ * refute it in time. Neither status changes data placement.
  */
 export type MemberStatus = 'alive' | 'suspect' | 'dead';
 
-/** What a node believes about one member. */
+/** A node's current view of one member, as shown in its status report. */
 export interface MemberBelief extends Rumour {
-  /** How long the node has believed this, by its monotonic clock. */
+  /** How long the node has held this view, by its monotonic clock. */
   readonly forMs: number;
 }
 
 /**
- * What a node did with a rumour. `refuted`: the rumour was about the node itself and untrue.
- * `stranger`: it was about a node that is no member.
+ * The result of applying a gossip update.
+ *
+ * - `old`: it was not newer than what the node knew.
+ * - `news`: it was newer, and was applied.
+ * - `refuted`: it was about the node itself, and false.
+ * - `stranger`: it was ignored, because it was about a non-member or had an invalid generation.
  */
 export type RumourOutcome = 'old' | 'news' | 'refuted' | 'stranger';
 
 /**
- * The most rumours in one message: the sender, the receiver, new ones, and one member in
- * round-robin order.
+ * The maximum number of updates in one message. They cover the sender, the receiver, recent
+ * changes, and one member in round-robin order.
  */
 export const MAX_RUMOURS = 8;
 
 /**
- * Generations are wall times. One above this bound cannot be a wall time, and if it were accepted,
- * the node could soon not refute it any more.
+ * Generations are wall times. A value above this bound cannot be a wall time, and if it were
+ * accepted, the node might soon be unable to refute it with a higher one.
  */
 const MAX_GENERATION = 2 ** 52;
 
 const RANK: Readonly<Record<MemberStatus, number>> = { alive: 0, suspect: 1, dead: 2 };
 
-/** A total order, so that the order in which rumours arrive does not change what nodes believe. */
+/** Orders updates totally, so that the order in which they arrive does not affect the result. */
 function isNewer(rumour: Rumour, than: Rumour): boolean {
   return rumour.generation === than.generation
     ? RANK[rumour.status] > RANK[than.status]
     : rumour.generation > than.generation;
 }
 
-/** How often a node passes on a new rumour, so that almost surely every member hears it. */
+/**
+ * Returns how often a node retransmits a new update, so that every member almost surely gets it.
+ */
 function sendsOf(members: number): number {
   return 3 * Math.ceil(Math.log2(members + 1));
 }
 
 /**
- * How many gossip rounds a suspect has to refute the suspicion. This is several times what the
- * suspicion and its refutation need to spread.
+ * Returns how many gossip rounds a suspect has to refute the suspicion. This is several times what
+ * the suspicion and its refutation need to spread.
  */
 export function suspicionRoundsOf(members: number): number {
   return 2 * Math.ceil(Math.log2(members + 1));
@@ -76,13 +85,13 @@ interface Entry {
 }
 
 /**
- * What a node believes about every member, by the rules of SWIM (Das, Gupta and Motivala 2002). A
- * member is suspected before it is declared dead. It refutes a suspicion with a higher generation.
- * Pings carry new rumours, each a bounded number of times.
+ * A node's view of every member, following SWIM (Das, Gupta and Motivala 2002). A member is
+ * suspected before it is declared dead, and refutes a suspicion with a higher generation. New
+ * updates are piggybacked on pings, each a bounded number of times.
  *
- * A member can miss all of these messages. So each message also carries the rumour about one
- * member, old or new, in round-robin order. The list of members is agreed on elsewhere: this class
- * adds and removes nobody.
+ * A member can miss all of those messages. So each message also carries the state of one member in
+ * round-robin order, even if it is old. The member list is agreed on elsewhere: this class never
+ * adds or removes members.
  */
 export class Membership {
   readonly #entries = new Map<string, Entry>();
@@ -90,12 +99,17 @@ export class Membership {
   readonly #suspicionRounds: number;
   /** For each suspect, how many rounds it has had to refute the suspicion. */
   readonly #suspects = new Map<string, number>();
-  /** New rumours by member, and how often each was passed on. The first entry is passed on next. */
+  /**
+   * The members with updates to spread, and how often each was sent. The first entry is sent next.
+   */
   readonly #fresh = new Map<string, number>();
   readonly #order: readonly string[];
   #next = 0;
 
-  /** `generation` is the node's own. The others count as alive until something is known of them. */
+  /**
+   * `generation` is the node's own. Other members count as alive until something is known about
+   * them.
+   */
   constructor(
     private readonly selfId: string,
     generation: number,
@@ -120,17 +134,17 @@ export class Membership {
     return this.of(this.selfId) as Rumour;
   }
 
-  /** The rumours about all members, ordered by id. */
+  /** The current state of all members, ordered by id. */
   get all(): readonly Rumour[] {
     return this.#order.map((id) => this.of(id) as Rumour);
   }
 
-  /** Undefined if the node is no member. */
+  /** Returns the current state of a member, or undefined if the node is not a member. */
   of(nodeId: string): Rumour | undefined {
     return this.#entries.get(nodeId)?.rumour;
   }
 
-  /** Since when the member has had its present status. */
+  /** Returns the time since which the member has had its current status. */
   sinceMs(nodeId: string): number {
     return this.#entries.get(nodeId)?.sinceMs ?? 0;
   }
@@ -140,6 +154,7 @@ export class Membership {
     return [...this.#suspects.keys()];
   }
 
+  /** Applies an update that was received from another node. */
   take(rumour: Rumour, nowMs: number): RumourOutcome {
     const { nodeId, generation } = rumour;
     const entry = this.#entries.get(nodeId);
@@ -153,7 +168,7 @@ export class Membership {
   }
 
   /**
-   * Suspects a member that answered neither a direct nor an indirect probe. Returns false if it
+   * Suspects a member that responded to neither a direct nor an indirect probe. Returns false if it
    * was already suspected or dead.
    */
   suspect(nodeId: string, nowMs: number): boolean {
@@ -164,8 +179,8 @@ export class Membership {
   }
 
   /**
-   * Ends a gossip round in which this node was awake. Every suspect has used up one more round,
-   * except those for which `answers` is true. Returns the members that are now declared dead.
+   * Ends a gossip round during which this node was running. Every suspect uses up one round, unless
+   * `isResponding` is true for it. Returns the members that are now declared dead.
    */
   passRound(answers: (nodeId: string) => boolean, nowMs: number): readonly string[] {
     const dead: string[] = [];
@@ -189,9 +204,9 @@ export class Membership {
   }
 
   /**
-   * The rumours for a message to `to`, at most {@link MAX_RUMOURS}: this node, the receiver if
-   * something untrue or outdated is believed about it, some new rumours, and one member in
-   * round-robin order. `itself` is what the receiver has just said about itself.
+   * Selects at most {@link MAX_GOSSIP_UPDATES} updates for a message to `to`: this node, the
+   * receiver if it has something to refute, some recent changes, and one member in round-robin
+   * order. `selfReport` is what the receiver has just said about itself.
    */
   news(to: string, itself?: Rumour): Rumour[] {
     const news = [this.self];
@@ -215,7 +230,7 @@ export class Membership {
     return news;
   }
 
-  /** Moves a rumour behind the other new ones, or drops it once it was passed on often enough. */
+  /** Moves an update to the back of the queue, or drops it once it has been sent often enough. */
   #countSend(nodeId: string): void {
     const sends = (this.#fresh.get(nodeId) ?? 0) + 1;
     this.#fresh.delete(nodeId);

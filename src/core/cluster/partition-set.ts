@@ -1,6 +1,8 @@
+// Set operations on partitions, the 256 hash ranges into which the key space is divided.
+
 import { PARTITIONS, type Placement } from './placement.js';
 
-/** A set of partitions as it is sent: a bitmap of 32 bytes, each with its lowest bit first. */
+/** A set of partitions in its wire format: a bitmap of 32 bytes, each with its lowest bit first. */
 export type PartitionSet = Uint8Array;
 
 export const PARTITION_SET_BYTES = PARTITIONS / 8;
@@ -60,7 +62,7 @@ export function partitionsIn(set: PartitionSet): number[] {
   return Array.from({ length: PARTITIONS }, (_, at) => at).filter((at) => hasPartition(set, at));
 }
 
-/** The partitions that all of these members replicate. */
+/** Returns the partitions that all of the given members replicate. */
 export function sharedPartitions(
   placement: Placement,
   ...nodeIds: readonly string[]

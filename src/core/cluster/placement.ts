@@ -1,3 +1,6 @@
+// Data placement: maps each key to one of 256 partitions, and each partition to its replicas. Nodes
+// and SDKs compute the same placement from the agreed member list.
+
 import { hash32 } from '../records/hash.js';
 
 /** A node that may store data, as listed in the agreed member list. */
@@ -6,9 +9,15 @@ export interface Member {
   readonly id: string;
   /** `host:port` for nodes and SDKs. It does not affect placement, so a node may move. */
   readonly address: string;
-  /** Machines that can fail together. Replicas are spread over as many zones as there are. */
+  /**
+   * A group of machines that can fail together, like a Cassandra rack. Replicas are spread across
+   * zones.
+   */
   readonly zone: string;
-  /** Placement hashes this in place of the id. A node that replaces another one takes its seat. */
+  /**
+   * The name that placement hashes instead of the id. A replacement node inherits the seat of the
+   * node that it replaces, and therefore its partitions.
+   */
   readonly seat?: string;
 }
 
@@ -16,15 +25,15 @@ export interface Member {
 export const PARTITIONS = 256;
 
 export interface Placement {
-  /** The version of the last member list that moved a partition. Calls to replicas name it. */
+  /** The version of the last member list that moved a partition. Calls to replicas include it. */
   readonly version: number;
-  /** By partition: the version of the last member list that moved it. Default: `version`. */
+  /** For each partition, the version of the last member list that moved it. Default: `version`. */
   readonly moved?: readonly number[];
-  /** Whether replicas are still taking over the records of others. Default: false. */
+  /** Whether a membership change is still copying data to new replicas. Default: false. */
   readonly isSwitching?: boolean;
-  /** Whether a replica has gained the partition at this switch, and may not be filled yet. */
+  /** Whether the node gained the partition in that change, and may not have all of its data yet. */
   readonly isJoining?: (partition: number, nodeId: string) => boolean;
-  /** How many replicas make a quorum of a partition. Default: a majority. */
+  /** Returns the number of replicas in a quorum of the partition. Default: a majority. */
   readonly quorumOf?: (partition: number) => number;
   /** Ordered by id. */
   readonly members: readonly Member[];
@@ -34,7 +43,10 @@ export interface Placement {
   readonly preference: readonly (readonly number[])[];
 }
 
-/** A member change needs the same two placements many times, and each takes milliseconds. */
+/**
+ * Caches preference lists. A membership change needs the same two many times, and each takes
+ * milliseconds to compute.
+ */
 const recent = new Map<string, Placement['preference']>();
 const MAX_RECENT = 16;
 
@@ -65,7 +77,9 @@ export function createPlacement(
   return { version, members: ordered, replicas, preference };
 }
 
-/** Maps the list of each partition. `convert` is called once for a list that partitions share. */
+/**
+ * Maps each partition's list, calling `convert` only once for a list that several partitions share.
+ */
 export function mapShared<From extends object, To>(
   lists: readonly From[],
   convert: (list: From) => To,
@@ -77,7 +91,10 @@ export function mapShared<From extends object, To>(
   });
 }
 
-/** A small cluster has few different lists, so partitions share those that are equal. */
+/**
+ * Builds each partition's preference list. A small cluster has few distinct lists, so equal ones
+ * share an array.
+ */
 function preferenceLists(members: readonly Member[], replicas: number): number[][] {
   const shared = new Map<string, number[]>();
   return Array.from({ length: PARTITIONS }, (_, partition) => {

@@ -1,8 +1,11 @@
+// Quorum rules for a node that may have lost its data: how many other replicas it must contact at
+// startup, and how many it must copy from in a rebuild. The rules apply to each replica group.
+
 import { majority } from '../quorums/consistency.js';
 import { addPartition, emptyPartitionSet, type PartitionSet } from './partition-set.js';
 import { mapShared, type Placement } from './placement.js';
 
-/** The partitions of a node that have the same other replicas. */
+/** A set of a node's partitions that all have the same other replicas. */
 export interface ReplicaGroup {
   readonly partitions: PartitionSet;
   /** The ids of the other replicas. */
@@ -36,41 +39,41 @@ export function replicaGroups(placement: Placement, nodeId: string): readonly Re
   return [...groups.values()];
 }
 
-/*
- * A replica that loses its disk forgets writes that it has acknowledged. Suppose that a
- * coordinator counts an acknowledgement from before the loss together with answers from after it.
- * Then a quorum may include a replica that no longer has the write.
- *
- * So a node has an *incarnation*, and takes a new one when it has forgotten writes. Let N be the
- * number of replicas, and M a majority of them. The answer of a replica counts towards a quorum
- * only together with those of M - 1 others. Two rules keep quorums safe:
- *
- * - A node finds out that it has forgotten. Before it answers anything, M - 1 others record its
- *   incarnation. When it starts without data, it asks N - M + 1 others whether they remember one.
- *   There are N - 1 others, and the two sets have N members in total, so they share a replica.
- * - A rebuild brings back whatever the node acknowledged. N - M + 1 others first record the new
- *   incarnation, and then send the node what they hold. For the same reason at least one of them
- *   had its answer counted together with the node's old one. If it stored the record before it
- *   sent its data, the node has the record again. If it stored the record later, its answer names
- *   the new incarnation, and the coordinator discards the node's old answer.
- *
- * The same holds for majorities within a zone.
- */
+// A replica that loses its disk forgets writes that it has acknowledged. If a coordinator counted
+// an acknowledgement from before the loss together with responses from after it, a quorum could
+// include a replica that no longer has the write.
+//
+// So a node has an *incarnation*, an id that it changes when it has lost writes. Let N be the
+// number of replicas, and M a majority of them. A replica's response counts toward a quorum only
+// together with those of M - 1 others. Two rules keep quorums safe:
+//
+// - A node detects that it has lost data. Before it serves anything, M - 1 others record its
+//   incarnation. When it starts without data, it asks N - M + 1 others whether they have recorded
+//   one. There are N - 1 others, and the two sets have N members in total, so they overlap.
+// - A rebuild restores whatever the node acknowledged. N - M + 1 others first record the new
+//   incarnation, and then send the node their data. By the same overlap, at least one of them had
+//   its response counted together with the node's old one. If it stored the record before it sent
+//   its data, the node has the record again. If it stored the record later, its response names the
+//   new incarnation, and the coordinator discards the node's old response.
+//
+// The same holds for majorities within a zone.
 
 /**
- * How many others must say whether they remember the node, before it knows whether it has
- * forgotten. All of them if there are fewer.
+ * Returns how many other replicas must say whether they have recorded an incarnation of the node,
+ * before the node knows whether it has lost data.
  */
 export function witnessesNeeded({ others }: Pick<ReplicaGroup, 'others'>): number {
   return restOf(others.length);
 }
 
-/** How many others must have recorded the incarnation of the node before it answers anything. */
+/** Returns how many other replicas must record the node's incarnation before it serves anything. */
 export function recordersNeeded({ others }: ReplicaGroup): number {
   return majority(others.length + 1) - 1;
 }
 
-/** Whether copying from `sources` brings back all that the node has acknowledged, at any level. */
+/**
+ * Whether copying from `sources` restores everything that the node has acknowledged, at any level.
+ */
 export function rebuilds(
   { others, zoneOthers }: ReplicaGroup,
   sources: ReadonlySet<string>,
@@ -79,7 +82,7 @@ export function rebuilds(
   return count(others) >= restOf(others.length) && count(zoneOthers) >= restOf(zoneOthers.length);
 }
 
-/** N - M + 1 replicas, or all N - 1 others if there are fewer, as with two replicas. */
+/** Returns N - M + 1, or all N - 1 other replicas if that is fewer, as it is with two replicas. */
 function restOf(others: number): number {
   const replicas = others + 1;
   return Math.min(replicas - majority(replicas) + 1, others);

@@ -1,12 +1,15 @@
+// Single-decree Paxos (Lamport, Paxos Made Simple, 2001). The members use it to agree on the
+// cluster identity, a random id that is chosen when the cluster first starts, and on each new
+// member list.
+
 import { hexOf } from '../bytes.js';
 
 /**
- * What one member has voted in a Paxos with a single decision (Lamport, Paxos Made Simple, 2001):
- * on the identity of the cluster, or on the next member list. The accepted value stands beside these
- * fields. Ballots are hexadecimal text, so they compare as their bytes do. Empty text is below all.
+ * One member's acceptor state. Subtypes add the accepted value. Ballots are hexadecimal strings, so
+ * they compare like their bytes. The empty string is below all ballots.
  */
 export interface Votes {
-  /** The member accepts no lower ballot than this. */
+  /** The member accepts no ballot below this one. */
   readonly promised: string;
   /** The ballot in which the member last accepted a value. */
   readonly accepted: string;
@@ -16,7 +19,7 @@ export interface IdentityVotes extends Votes {
   readonly identity: string;
 }
 
-/** Asks for a promise if `identity` is empty. Otherwise asks to accept it. */
+/** A prepare request if `identity` is empty, and otherwise a request to accept that identity. */
 export interface IdentityBallot {
   readonly ballot: string;
   readonly identity: string;
@@ -24,29 +27,35 @@ export interface IdentityBallot {
 
 export const CLUSTER_IDENTITY_BYTES = 16;
 export const IDENTITY_BALLOT_BYTES = 12;
+/** A ballot is a round number of this many hexadecimal digits, followed by a random nonce. */
 const ROUND_CHARACTERS = 8;
-/** The random bytes that {@link ballotAbove} needs, so that no two proposers share a ballot. */
+/**
+ * The number of random bytes that {@link ballotAbove} needs, so that no two proposers share a
+ * ballot.
+ */
 export const BALLOT_NONCE_BYTES = IDENTITY_BALLOT_BYTES - ROUND_CHARACTERS / 2;
 
 export const NO_VOTES: IdentityVotes = Object.freeze({ promised: '', accepted: '', identity: '' });
 
 /**
- * The acceptor: the votes after a ballot. Without a value, the ballot asks for a promise. An empty
- * ballot only asks how the member has voted. Returns `votes` itself if nothing changes.
+ * Returns the acceptor's state after a request. Without a value, the request is a prepare. An empty
+ * ballot only queries the state. Returns `votes` itself if the request is a query or is rejected.
  */
 export function voteOn<V extends Votes>(votes: V, ballot: string, value?: Omit<V, keyof Votes>): V {
   if (ballot === '' || ballot < votes.promised) return votes;
   return { ...votes, promised: ballot, ...(value && { accepted: ballot, ...value }) };
 }
 
-/** Whether the member did what the ballot asked for. Votes copied from others do not count. */
+/**
+ * Whether the member granted the prepare or accept. Votes copied from other members do not count.
+ */
 export function isGiven(votes: IdentityVotes, { ballot, identity }: IdentityBallot): boolean {
   return votes.promised === ballot && (identity === '' || votes.accepted === ballot);
 }
 
 /**
- * The highest promise, with the value that was accepted in the highest ballot. A proposer must
- * propose that value. A member that has forgotten its votes may vote again with these.
+ * Returns the highest promise, with the value that was accepted in the highest ballot. A proposer
+ * must propose that value. A member that has lost its votes may resume voting from this state.
  */
 export function joinVotes<V extends Votes>(own: V, others: readonly V[]): V {
   return others.reduce(
@@ -58,6 +67,7 @@ export function joinVotes<V extends Votes>(own: V, others: readonly V[]): V {
   );
 }
 
+/** Returns a ballot in the round after that of `promised`. */
 export function ballotAbove(promised: string, nonce: Uint8Array): string {
   const round = Number.parseInt(promised.slice(0, ROUND_CHARACTERS) || '0', 16) + 1;
   return round.toString(16).padStart(ROUND_CHARACTERS, '0') + hexOf(nonce);

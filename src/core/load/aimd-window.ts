@@ -1,15 +1,18 @@
 /**
- * Limits how much may be in flight to one receiver, so that a slow receiver is not given ever more
- * work.
+ * Limits how much work may be in flight, so that a slow receiver is not given ever more. It is used
+ * for background copying between replicas, and for a node's transaction commits.
  *
- * The window grows with every timely answer, and halves when the receiver is overloaded (additive
- * increase, multiplicative decrease: Chiu and Jain 1989). Until the first overload it doubles with
+ * The window grows with every timely response, and halves when the receiver is overloaded (additive
+ * increase, multiplicative decrease: Chiu and Jain 1989). Until the first overload, it doubles with
  * each full window, as in TCP's slow start (Jacobson 1988).
  */
 export class AimdWindow {
   #size: number;
   #isNew = true;
-  /** When the window was last halved. What was sent before says nothing about its present size. */
+  /**
+   * When the window was last halved. Calls that were sent earlier say nothing about its current
+   * size.
+   */
   #cutAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(
@@ -23,15 +26,17 @@ export class AimdWindow {
     return Math.floor(this.#size);
   }
 
-  /** An answer arrived in time. `share`: how much of one place in the window its call had. */
+  /**
+   * Records a timely response. `share` is the fraction of one window slot that its call occupied.
+   */
   grow(share = 1): void {
     const step = this.#isNew ? 1 : this.min / this.#size;
     this.#size = Math.min(this.max, this.#size + share * step);
   }
 
   /**
-   * What was sent at `sentAtMs` was refused for overload, answered late, or lost. Halves the
-   * window once for all that was in flight at that time.
+   * Records that a call sent at `sentAtMs` was rejected for overload, was late or was lost. The
+   * window is halved only once for all calls that were in flight together.
    */
   cut(sentAtMs: number, nowMs: number): void {
     if (sentAtMs < this.#cutAtMs) return;

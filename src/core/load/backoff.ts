@@ -1,4 +1,7 @@
-/** How long to wait before a retry. The bound doubles from `baseMs` up to `maxMs`. */
+/**
+ * An exponential backoff policy for retries. The bound on the delay doubles from `baseMs` up to
+ * `maxMs`.
+ */
 export interface Backoff {
   readonly baseMs: number;
   readonly maxMs: number;

@@ -1,11 +1,17 @@
-/** Windows and pages hold about this much work, so that requests need not wait long behind one. */
+// Scales concurrency windows and page sizes with the round-trip time to a node, so that scans and
+// background copying keep a distant node as busy as a nearby one.
+
+/**
+ * A window or page holds about this much work, so that other requests never wait long behind it.
+ */
 export const SLICE_MS = 10;
-/** Bounds the memory that distance takes. */
+/** Bounds the extra memory that is used for a distant node. */
 const MAX_WIDENING = 16;
 
 /**
- * A window or page that keeps a near node busy leaves a distant one idle for most of each round
- * trip. So it is multiplied by this: one more for each slice of work that fits into the round trip.
+ * Returns the factor by which to multiply a window or page size. A size that keeps a nearby node
+ * busy leaves a distant one idle for most of each round trip. So the factor grows by one for each
+ * slice of work that fits into the round trip.
  */
 export function wideningAt(roundTripMs: number): number {
   return Math.min(1 + Math.floor(roundTripMs / SLICE_MS), MAX_WIDENING);

@@ -1,9 +1,9 @@
 import { RETRIES_PER_SECOND, RETRY_BURST, RETRY_SHARE } from './tuning.js';
 
 /**
- * Limits retries and hedges to a share of the requests, by a token bucket. If every failed request
- * were retried, an overloaded cluster would get even more load, and would not recover. Callers pass
- * the time of a monotonic clock.
+ * A token bucket that limits retries and hedged requests to a fraction of all requests. If every
+ * failed request were retried, an overloaded cluster would get even more load, and would not
+ * recover. All times are from a monotonic clock.
  */
 export class RetryBudget {
   #tokens = RETRY_BURST;
@@ -14,7 +14,7 @@ export class RetryBudget {
     this.#tokens += RETRY_SHARE;
   }
 
-  /** Whether a retry may be made now. If so, it is counted. */
+  /** Takes a token for one retry, or returns false if the budget is exhausted. */
   withdraw(nowMs: number): boolean {
     const earned = ((nowMs - this.#filledMs) * RETRIES_PER_SECOND) / 1_000;
     this.#tokens = Math.min(this.#tokens + earned, RETRY_BURST);

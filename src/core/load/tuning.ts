@@ -1,52 +1,107 @@
-// The numbers that steer load on nodes, and those that the SDK shares with them. README.md has the rules.
+// Tuning constants for load shedding, hedged requests and retries, on nodes and in the SDK.
+// README.md in this folder explains the rules. A node is "silent" if it has calls in flight but has
+// responded to none for unusually long. Its calls are then hedged: also sent to another node.
 
-/** A queue compares arrivals with ends over this time. Shorter slices would show only jitter. */
+/**
+ * A queue compares arrivals with completions over this interval. Shorter ones would show only
+ * jitter.
+ */
 export const SLICE_MS = 250;
-/** Growth in this many slices in a row is overload. A burst grows a queue in one slice only. */
+/**
+ * A queue that grows in this many consecutive intervals is overloaded. A burst grows it in only
+ * one.
+ */
 export const OVERLOAD_SLICES = 4;
-/** Arrivals must exceed ends by this factor. Callers that await their calls stay within it. */
+/**
+ * A queue is growing if arrivals exceed completions by this factor. Callers that await their calls
+ * stay below it.
+ */
 export const GROWTH = 1.1;
-/** Under overload a call may wait for this share of its timeout. The rest is for its work. */
+/**
+ * Under overload, a call may wait for this fraction of its timeout. The rest is left for its work.
+ */
 export const WAITING_SHARE = 0.25;
-/** Commits at once, on a connection and on a node. A warm core ends that many within a second. */
+/**
+ * The limit on concurrent commits, per connection and per node. A warmed-up core completes this
+ * many within a second.
+ */
 export const COMMIT_WINDOW = { calls: 256, bytes: Infinity };
-/** A node begins with this many. Before its code is compiled, it takes ten times as long for each. */
+/**
+ * A node's initial limit on concurrent commits. Each takes ten times as long until the code is
+ * JIT-compiled.
+ */
 export const FIRST_COMMITS = 16;
 
-/** The weight of an answer in the usual time of a node. One slow answer must not double that. */
+/**
+ * The weight of one response in a node's mean response time. One slow response must not double the
+ * mean.
+ */
 export const USUAL_WEIGHT = 0.1;
-/** A node is silent after this many of its usual answer times. Few answers take that long. */
+/** A node is silent after this multiple of its mean response time. Few responses take that long. */
 export const SILENCE_FACTOR = 4;
-/** No shorter silence counts. Healthy processes stand still too: for a garbage collection, or a busy core. */
+/**
+ * Shorter silences are ignored, because healthy processes also pause, for garbage collection or a
+ * busy core.
+ */
 export const MIN_SILENCE_MS = 20;
-/** A replica may answer from memory while its disk hangs. A call that waits this long is hedged even so. */
+/**
+ * A call that waits this long is hedged even if its replica is not silent. A replica may respond to
+ * other calls from memory while its disk hangs.
+ */
 export const STUCK_CALL_MS = 100;
 /**
- * No healthy call waits this long for a core, so one that does may be lost. What was concluded about
- * a node is also kept for this long, because a node that is not asked cannot show that it is well.
+ * A call that waits this long may be lost, because no healthy call waits this long for a core.
+ * Conclusions about a node also expire after this time, because a node that gets no calls cannot
+ * show that it has recovered.
  */
 export const LONG_SILENCE_MS = 1_000;
-/** Deadlines and silences are checked this often, by one timer for all requests of a node. */
+/**
+ * A single timer checks the deadlines and silences of all of a node's requests at this interval.
+ */
 export const TICK_MS = 5;
-/** The receiver of a frame that is incomplete for this long reports its progress, before it counts as silent. */
+/**
+ * If a frame is still incomplete after this time, its receiver reports progress so as not to count
+ * as silent.
+ */
 export const SLOW_FRAME_MS = MIN_SILENCE_MS / 2;
-/** A slow frame counts as moving this long after its last bytes: longer than TCP's resend delay. */
+/**
+ * A slow frame counts as progressing for this long after its last bytes. This exceeds TCP's
+ * retransmission delay.
+ */
 export const TRANSFER_GAP_MS = 250;
 
-/** Retries and hedges add at most this share to the requests. */
+/** Retries and hedged requests add at most this fraction to the number of requests. */
 export const RETRY_SHARE = 0.2;
 /** Retries that are always allowed, for callers that make few requests. */
 export const RETRIES_PER_SECOND = 250;
-/** Retries that can be saved up: more than a connection has in flight, so all can leave a dead node. */
+/**
+ * The capacity of the retry budget. It exceeds the calls that a connection has in flight, so that
+ * all of them can fail over from a dead node.
+ */
 export const RETRY_BURST = 2_500;
 
-/** After another coordinator's round came first. It starts at about the time of a round. */
+/**
+ * The backoff after another coordinator preempts a Paxos round. It starts at about the duration of
+ * a round.
+ */
 export const ROUND_BACKOFF = { baseMs: 4, maxMs: 250 };
-/** A read that finds its keys changed this often stops their writers for a moment, by a round. */
+/**
+ * A read that finds its keys changed this many times falls back to a Paxos round, which briefly
+ * blocks their writers.
+ */
 export const MAX_REREADS = 3;
-/** A write waits this long for a transaction in its way, and then aborts it. Healthy ones end far sooner. */
+/**
+ * A write waits this long for a conflicting transaction, and then aborts it. Healthy transactions
+ * end much sooner.
+ */
 export const INTENT_WAIT_MS = 200;
-/** Between the reads of that transaction's decision, which usually comes within milliseconds. */
+/**
+ * The backoff between polls for a conflicting transaction's decision, which usually comes within
+ * milliseconds.
+ */
 export const POLL_BACKOFF = { baseMs: 1, maxMs: MIN_SILENCE_MS };
-/** Decisions are deleted together, this often. A sync for each would hold up the client's next request. */
+/**
+ * Transaction decision records are deleted in batches at this interval. A disk sync for each would
+ * delay the client's next request.
+ */
 export const DELETE_DECISIONS_MS = 50;

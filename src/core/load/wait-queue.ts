@@ -1,23 +1,27 @@
+// Queues that shed load under sustained overload. Nodes and the SDK use them for calls that are
+// waiting for a concurrency limit or for a key.
+
 import { KvError } from '../errors.js';
 import { GROWTH, OVERLOAD_SLICES, SLICE_MS, WAITING_SHARE } from './tuning.js';
 
-/** Times are those of a monotonic clock. */
+/** A queued call. All times are from a monotonic clock. */
 export interface Waiter {
   readonly arrivedMs: number;
   readonly deadlineMs: number;
   /** When the call began to wait for anything, if that was before it arrived at this queue. */
   readonly startedMs?: number;
-  /** The call has been taken out of its queue, and will not be served. */
+  /** Called when the call has been shed: it was removed from its queue, and will not be served. */
   refuse(): void;
 }
 
 /**
- * Calls that wait. A subclass keeps them in order.
+ * A queue of waiting calls that sheds load. A subclass decides their order.
  *
- * If more arrive than end, a plain queue grows until each call spends its whole timeout in it, and
- * none succeeds. But calls differ too much to predict the wait. So a queue is overloaded only when
- * it has seen more arrive than end, slice after slice. It then refuses those that have waited for a
- * share of their timeout, until a slice has neither growth nor a refusal.
+ * If calls arrive faster than they complete, an ordinary queue grows until every call spends its
+ * whole timeout waiting, and none succeeds. But calls differ too much to predict the wait. So a
+ * queue counts as overloaded only after arrivals have exceeded completions in several consecutive
+ * intervals. It then rejects calls that have waited for a fraction of their timeout, until an
+ * interval passes with no growth and no rejections.
  */
 export abstract class SheddingQueue<T extends Waiter> {
   #sliceStartMs: number;
@@ -41,9 +45,8 @@ export abstract class SheddingQueue<T extends Waiter> {
   }
 
   /**
-   * Counts a call that has ended; one that timed out was not served. Slices advance only here, when
-   * a call ends. So a stall counts as one slice, however long it lasts, and does not look like
-   * overload.
+   * Counts a call that has ended. `wasServed` is false if it timed out. Intervals advance only
+   * here, so a stall of any length counts as one interval, and does not look like overload.
    */
   countEnd(wasServed: boolean, nowMs: number): void {
     if (nowMs - this.#sliceStartMs >= SLICE_MS) {
@@ -56,7 +59,10 @@ export abstract class SheddingQueue<T extends Waiter> {
     if (wasServed) this.#served++;
   }
 
-  /** Call this before the first call is served. */
+  /**
+   * If the queue is overloaded, rejects calls at its head that have waited too long. Call this
+   * before serving `first`.
+   */
   refuseLate(nowMs: number): void {
     for (let call; (call = this.first) && this.#growingSlices >= OVERLOAD_SLICES;) {
       if (nowMs - call.arrivedMs <= WAITING_SHARE * (call.deadlineMs - call.arrivedMs)) return;
@@ -70,9 +76,12 @@ export abstract class SheddingQueue<T extends Waiter> {
 /** Serves calls in the order in which they were added. */
 export class WaitQueue<T extends Waiter> extends SheddingQueue<T> {
   #first: T | undefined;
-  /** The calls behind the first. Most queues of keys never have any, and so need no Set. */
+  /** The calls after the first. Most per-key queues never have any, and so need no Set. */
   #behind: Set<T> | undefined;
-  /** A new iterator would pass all deleted entries again, for each call of a long queue. */
+  /**
+   * A persistent iterator over `#rest`. A new one would skip all deleted entries again, for each
+   * call in a long queue.
+   */
   #next: Iterator<T, undefined> | undefined;
 
   get size(): number {
@@ -103,7 +112,10 @@ export class WaitQueue<T extends Waiter> extends SheddingQueue<T> {
   }
 }
 
-/** The error of a refused call. It has no stack, which would cost as much as to serve the call. */
+/**
+ * Creates the error for a shed call. It has no stack trace, which would cost as much as serving the
+ * call.
+ */
 export function overloaded(message: string, advice: string): KvError {
   const limit = Error.stackTraceLimit;
   // Unlike an assignment, this does not throw under --frozen-intrinsics.

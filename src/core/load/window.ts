@@ -1,6 +1,12 @@
+// Concurrency limits for nodes and the SDK. A window is a semaphore that bounds the calls and bytes
+// in flight, and keeps excess calls in a load-shedding queue.
+
 import { WaitQueue, type SheddingQueue, type Waiter } from './wait-queue.js';
 
-/** A call as a {@link Window} sees it. It holds its own state, so that it needs no second object. */
+/**
+ * A call that is managed by a {@link Window}. It holds its own state, to avoid allocating a second
+ * object.
+ */
 export interface Ticket extends Waiter {
   state: 'outside' | 'waiting' | 'running';
   readonly bytes: number;
@@ -12,11 +18,13 @@ export interface WindowSize {
   readonly bytes: number;
 }
 
-/** Runs a fixed number of calls at a time. The others wait in a queue of the class `Queue`. */
+/** Runs a limited number of calls at a time. The others wait in a queue of the class `Queue`. */
 export class Window {
   running = 0;
   #bytes = 0;
-  /** Only while calls wait. So the next backlog is judged anew. */
+  /**
+   * Exists only while calls are waiting, so that overload detection starts afresh for each backlog.
+   */
   #queue: SheddingQueue<Ticket> | undefined;
   #isStarting = false;
 
@@ -29,6 +37,9 @@ export class Window {
     return this.#queue?.size ?? 0;
   }
 
+  /**
+   * Starts the call if the window has capacity and no other call is waiting. Otherwise queues it.
+   */
   enter(ticket: Ticket, nowMs: number): void {
     if (this.#queue === undefined && this.#hasRoom) return this.admit(ticket, nowMs);
     ticket.state = 'waiting';
@@ -43,7 +54,9 @@ export class Window {
     ticket.start(nowMs);
   }
 
-  /** The call has ended or gives up its place, wherever it was. May be called again. */
+  /**
+   * Removes a running or waiting call, and starts any waiting calls that now fit. It is idempotent.
+   */
   leave(ticket: Ticket, nowMs: number, wasServed = nowMs < ticket.deadlineMs): void {
     const { state } = ticket;
     ticket.state = 'outside';
@@ -52,7 +65,8 @@ export class Window {
     this.running--;
     this.#bytes -= ticket.bytes;
     this.#queue?.countEnd(wasServed, nowMs);
-    // A call may end as it starts, which leads here again. The outer loop then goes on.
+    // A call may end synchronously as it starts, which reenters this method. The outer loop then
+    // continues.
     if (this.#queue !== undefined && !this.#isStarting) this.#startWaiting(this.#queue, nowMs);
   }
 
@@ -74,6 +88,7 @@ export class Window {
   }
 }
 
+/** A separate window for each key. A key's window exists only while it has calls. */
 export class KeyWindows<K> {
   readonly #ofKey = new Map<K, Window>();
 
@@ -87,13 +102,14 @@ export class KeyWindows<K> {
 
   leave(key: K, ticket: Ticket, nowMs: number): void {
     this.#ofKey.get(key)?.leave(ticket, nowMs);
-    // Looked up again: the calls that it has started may have ended, and others have come.
+    // Look the window up again: the calls that `leave` started may have ended, and others may have
+    // arrived.
     const window = this.#ofKey.get(key);
     if (window?.running === 0 && window.waiting === 0) this.#ofKey.delete(key);
   }
 }
 
-/** The ticket of a call that has none of its own. */
+/** A ready-made ticket, for a call that does not implement {@link WindowTicket} itself. */
 export class Permit implements Ticket {
   state: Ticket['state'] = 'outside';
   readonly bytes = 0;

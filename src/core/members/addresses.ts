@@ -1,18 +1,25 @@
+// Helpers for the member addresses that nodes exchange when they discover each other.
+
 import type { Member } from '../cluster/placement.js';
 
 type Placed = Pick<Member, 'id' | 'address'>;
 
-/** Stands for an address that a node does not know, or must not give out. Nothing can listen there. */
+/**
+ * A placeholder for an address that a node does not know, or must not reveal. Nothing can listen
+ * there.
+ */
 export const NO_ADDRESS = '0.0.0.0:0';
 
+/** Returns the address of a member, or undefined if it is not listed or has the placeholder. */
 export function addressAmong(members: readonly Placed[], id: string): string | undefined {
   const address = members.find((member) => member.id === id)?.address;
   return address === NO_ADDRESS ? undefined : address;
 }
 
 /**
- * Whether two nodes have no address in common, although both know where another member than `selfId`
- * is. A cluster and its copy have the same identity, so only this tells them apart.
+ * Whether two nodes' member lists agree on no member's address, although both have an address for
+ * some member other than `selfId`. A cluster that was started from a copy of another's data has the
+ * same identity as the original, so only the addresses tell them apart.
  */
 export function areApart(own: readonly Placed[], told: readonly Placed[], selfId: string): boolean {
   const shared = own.filter(({ id }) => addressAmong(own, id) && addressAmong(told, id));

@@ -2,13 +2,23 @@ import { createPlacement, type Member, type Placement } from '../cluster/placeme
 import { isLocal, majority, type Consistency } from '../quorums/consistency.js';
 import { blockingCount, formerBy, idsOf, replicasBy, type MemberList } from './member-list.js';
 
-/** What follows from one member list. */
+/**
+ * The data placement and node roles that are derived from one member list, including during a
+ * membership change.
+ *
+ * A change has three stages. It is *planned* (`list.next` is set), then *switched* (`list.before`
+ * is set: requests go to the new replicas while they copy from the former ones), and then final. A
+ * *rescue* is a forced change that gives up on permanently lost nodes.
+ */
 export class Layout {
-  /** Requests go by this. Its version is that of the last switch that moved a partition. */
+  /**
+   * The placement by which requests are routed. Its version is that of the last switch that moved a
+   * partition.
+   */
   readonly placement: Placement;
-  /** The members, with those that join or leave. */
+  /** All members, including those that are joining or leaving. */
   readonly nodes: readonly Member[];
-  /** A majority of these chooses the next list. */
+  /** The ids of the members that vote on the next list. A majority of them chooses it. */
   readonly voters: readonly string[];
   readonly isChanging: boolean;
   readonly #working: ReadonlySet<string>;
@@ -16,7 +26,7 @@ export class Layout {
   readonly #before: (readonly Member[])[];
   readonly #next: (readonly Member[])[];
 
-  /** `barred`: a node that may not work by this list, even if the list names it. */
+  /** `excludedId` is a node that must not take part under this list, even if the list names it. */
   constructor(
     readonly list: MemberList,
     barred?: string,
@@ -47,12 +57,15 @@ export class Layout {
     this.#next = next === undefined ? [] : replicasBy(next);
   }
 
-  /** Whether others work with this node. If not, it may only ask for the list. */
+  /** Whether the node takes part in the cluster. If not, it may only request the member list. */
   has(nodeId: string): boolean {
     return this.#working.has(nodeId);
   }
 
-  /** Whether a change waits for this node. */
+  /**
+   * Whether a membership change must wait for this node, which it does unless the node was declared
+   * dead.
+   */
   awaits(nodeId: string): boolean {
     return this.has(nodeId) && !this.list.absent.includes(nodeId);
   }
@@ -61,12 +74,18 @@ export class Layout {
     return this.#present[partition] ?? [];
   }
 
-  /** The replicas before the switch. Empty unless the partition {@link isMoving}. */
+  /**
+   * Returns the replicas before the switch. The result is empty unless the partition
+   * {@link isMoving}.
+   */
   formerOf(partition: number): readonly Member[] {
     return this.isMoving(partition) ? (this.#before[partition] ?? []) : [];
   }
 
-  /** The replicas after the switch. Empty unless the list is a planned one. */
+  /**
+   * Returns the replicas after the coming switch. The result is empty unless a change is in the
+   * planned stage.
+   */
   plannedOf(partition: number): readonly Member[] {
     return this.#next[partition] ?? [];
   }
@@ -78,9 +97,9 @@ export class Layout {
   }
 
   /**
-   * A majority, except during a rescue that removes several replicas at once. If three of six are
-   * left, an acknowledged write may be on only one of them. So until they have compared their
-   * records, a quorum must be large enough to overlap every former majority.
+   * Returns a majority, except during a rescue that removes several replicas at once. If three of
+   * six are left, an acknowledged write may be on only one of them. So until they have compared
+   * their records, a quorum must be large enough to overlap every former majority.
    */
   #quorumOf(partition: number): number {
     const replicas = this.replicasOf(partition);
@@ -91,10 +110,10 @@ export class Layout {
   }
 
   /**
-   * Whether requests at this level must wait for the end of the change.
+   * Whether requests at this level must wait until the membership change ends.
    *
-   * A joining replica copies the writes that only a leaving one holds. If none joins, ALL must
-   * wait. So must the LOCAL levels if a replica that stays has moved into their zone.
+   * A joining replica copies the writes that only a leaving one holds. If no replica joins, ALL
+   * must wait. So must the LOCAL levels if a remaining replica has moved into their zone.
    */
   holdsBack(partition: number, level: Consistency): boolean {
     if ((level !== 'ALL' && !isLocal(level)) || !this.isMoving(partition)) return false;

@@ -1,3 +1,9 @@
+// Validates an operator's membership change, and computes the member list to propose for it.
+//
+// A change is first *planned* (`next` is set), then *switched* (`before` is set, and data is copied
+// to the new replicas), and then final. A *rescue* is a forced change that gives up on permanently
+// `lost` nodes without a majority, and can lose data.
+
 import { PARTITIONS, type Member } from '../cluster/placement.js';
 import { invalidArgument, KvError } from '../errors.js';
 import { invariant } from '../invariant.js';
@@ -15,7 +21,10 @@ import {
   type Roster,
 } from './member-list.js';
 
-/** What an operator asks for. An empty address or zone of a new node is filled in. */
+/**
+ * An operator's request. `absent` lists nodes that are declared dead, so that the change does not
+ * wait for them. An empty address or zone of a new node is filled in.
+ */
 export type MemberChange = { readonly absent: readonly string[] } & (
   | { readonly kind: 'add'; readonly nodes: readonly Member[] }
   | { readonly kind: 'remove'; readonly id: string }
@@ -26,10 +35,13 @@ export type MemberChange = { readonly absent: readonly string[] } & (
   | { readonly kind: 'rescue'; readonly lost: readonly string[] }
 );
 
-/** Puts a rescued list above those that the lost members may have chosen unseen. */
+/**
+ * A rescue raises the list's version by this much, to exceed any versions that the lost members may
+ * have chosen unnoticed.
+ */
 const RESCUE_STEP = 1_000;
 
-/** Whether the list already leads to what is asked for. */
+/** Whether the change is already reflected in the list, or in the change that is in progress. */
 export function leadsTo(list: MemberList, change: MemberChange): boolean {
   if (change.kind === 'abort') return (list.next ?? list.before) === undefined;
   const goal = list.next ?? list;
@@ -76,7 +88,8 @@ export function planMemberChange(
     );
     return checkedAbsence({ ...list, version, next, absent });
   }
-  // A dead node cannot be removed before the change ends that waits for it.
+  // A dead node cannot be removed until the change in progress ends, and that change is waiting for
+  // it. So a request that declares it dead is allowed, and only adds it to `absent`.
   const isDead = 'id' in change && change.absent.includes(change.id);
   if (!isDead && !leadsTo(list, change)) {
     throw refusedChange(
@@ -89,7 +102,10 @@ export function planMemberChange(
     : checkedAbsence({ ...list, version, absent });
 }
 
-/** The partitions that have had a majority among the `lost`. Acknowledged writes may be gone. */
+/**
+ * Returns the partitions that had a majority of their replicas among the `lost` nodes. Their
+ * acknowledged writes may be gone.
+ */
 export function endangeredBy(layout: Layout, lost: readonly string[]): number[] {
   return EVERY_PARTITION.filter((partition) =>
     [layout.replicasOf(partition), layout.formerOf(partition)].some(
@@ -99,14 +115,19 @@ export function endangeredBy(layout: Layout, lost: readonly string[]): number[] 
   );
 }
 
-/** The partitions that have no replica besides the `lost`. All their keys are gone. */
+/**
+ * Returns the partitions whose replicas are all among the `lost` nodes. All their keys are gone.
+ */
 export function withoutCopyAfter(layout: Layout, lost: readonly string[]): number[] {
   return EVERY_PARTITION.filter(
     (at) => countWithout([...layout.replicasOf(at), ...layout.formerOf(at)], lost) === 0,
   );
 }
 
-/** For people: `n4 joins with 127 partitions, n2 leaves`. Empty if nothing changes. */
+/**
+ * Describes the change in progress, such as `n4 joins with 127 of 256 partitions, n2 leaves`.
+ * Returns an empty string if there is none.
+ */
 export function describeChange(list: MemberList): string {
   const [from, to] = [list.before ?? list, list.next ?? list];
   if (from === to) return '';
@@ -127,7 +148,10 @@ export function refusedChange(message: string, advice: string): KvError {
   return new KvError('REFUSED', message, { advice: `Nothing was changed. ${advice}` });
 }
 
-/** Applying a change twice gives the same as applying it once. */
+/**
+ * Returns the members and replication factor after a change. Applying a change twice has the same
+ * result as applying it once.
+ */
 export function rosterAfter(
   { members, replication }: Roster,
   change: MemberChange,
@@ -136,7 +160,9 @@ export function rosterAfter(
   const byId = new Map(members.map((member) => [member.id, member]));
   if (change.kind === 'add') {
     for (const { id, address, zone } of change.nodes) {
-      // Two members with one seat would have the same scores.
+      // Placement hashes a member's seat, which defaults to its id. If a replacement node has
+      // inherited this id as its seat, the new node needs another, or both would have the same
+      // scores.
       const seat = members.some((member) => member.seat === id) && { seat: `${id}#${version}` };
       if (!byId.has(id)) byId.set(id, { id, address, zone: zone || 'default', ...seat });
     }
@@ -168,10 +194,14 @@ function checkRoster({ members }: Roster): void {
     throw invalidArgument('members', `${members.length}, the limit is ${MAX_MEMBERS}`);
 }
 
-/** If a set shrank by two, a majority of those that stay could lack an acknowledged write. */
+/**
+ * Rejects a change that shrinks a partition's replica set by two or more, overall or in one zone. A
+ * majority of the remaining replicas could then lack an acknowledged write.
+ */
 function checkSteps(from: Roster, to: Roster): void {
   const after = replicasBy(to);
   for (const [partition, former] of replicasBy(from).entries()) {
+    // The empty zone stands for all zones together.
     for (const zone of ['', ...former.map((member) => member.zone)]) {
       const count = (replicas: readonly Member[] = []): number =>
         replicas.filter((member) => zone === '' || member.zone === zone).length;
@@ -184,7 +214,10 @@ function checkSteps(from: Roster, to: Roster): void {
   }
 }
 
-/** Refuses a plan that could never end without those declared dead. */
+/**
+ * Returns the list, or throws if its planned change could never complete without the nodes that
+ * were declared dead.
+ */
 function checkedAbsence(list: MemberList): MemberList {
   const { next, absent } = list;
   if (next === undefined || list.lost.length > 0) return list;
@@ -198,6 +231,10 @@ function checkedAbsence(list: MemberList): MemberList {
   );
 }
 
+/**
+ * Returns the list that gives up on the `named` nodes, or undefined if none of them is still
+ * active.
+ */
 function rescued(layout: Layout, named: readonly string[], id: string): MemberList | undefined {
   const { list } = layout;
   if (!named.some((one) => layout.has(one))) return undefined;
@@ -221,10 +258,14 @@ function rescued(layout: Layout, named: readonly string[], id: string): MemberLi
   }
   const rescues = [...list.rescues, { id, lost }];
   const marked = { ...list, version: list.version + RESCUE_STEP, lost, rescues };
-  // A change that has been switched must end first. Its final list then plans the removal.
+  // A change that has been switched must complete first. Its final list then plans the removal.
   return list.before === undefined ? withoutLost(marked) : marked;
 }
 
+/**
+ * Whether the members, and each partition's replicas, still have a majority without the given
+ * nodes.
+ */
 function hasMajorities(roster: Roster, without: readonly string[]): boolean {
   return [roster.members, ...replicasBy(roster)].every(
     (set) => countWithout(set, without) >= majority(set.length),

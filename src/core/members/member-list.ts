@@ -1,9 +1,12 @@
+// The cluster's member list, which the members agree on with Paxos, and the steps by which it
+// advances during a membership change.
+
 import { createPlacement, mapShared, PARTITIONS, type Member } from '../cluster/placement.js';
 import type { Votes } from '../cluster/votes.js';
 import { invariant } from '../invariant.js';
 import { majority } from '../quorums/consistency.js';
 
-/** What decides where keys are placed. */
+/** The inputs to data placement: the members and the replication factor. */
 export interface Roster {
   /** Ordered by id. */
   readonly members: readonly Member[];
@@ -11,37 +14,60 @@ export interface Roster {
 }
 
 /**
- * The agreed member list. A change takes three lists: a *planned* one has `next`, a *switched* one
- * has `before`, and a *final* one has neither. Each is made by spreading the one before, so fields
- * of later releases are kept.
+ * The agreed member list. A membership change takes three successive lists:
+ *
+ * 1. A *planned* list has `next`. Requests still go to the old replicas.
+ * 2. A *switched* list has `before`. Requests go to the new replicas, which copy from the former
+ *    ones.
+ * 3. A *final* list has neither.
+ *
+ * Each list is built by spreading the previous one, so that fields added by later releases are
+ * kept.
  */
 export interface MemberList extends Roster {
-  /** 1 is the list of the first start. 0 only says whom to ask for the list. */
+  /**
+   * 1 for the cluster's initial list. A list with version 0 only names nodes to request the real
+   * list from.
+   */
   readonly version: number;
-  /** The placement version of each partition: the list since which it has its replicas. */
+  /** For each partition, the version of the list that gave it its current replicas. */
   readonly moved: readonly number[];
-  /** Nodes declared dead for this change. They are not waited for, but quorums count them. */
+  /**
+   * Nodes that were declared dead for this change. The change does not wait for them, but quorum
+   * sizes include them.
+   */
   readonly absent: readonly string[];
-  /** The nodes that a rescue has given up, with the writes that only they had. */
+  /**
+   * Nodes that were given up, along with any writes that only they had, by a rescue: a forced
+   * change without a majority.
+   */
   readonly lost: readonly string[];
   /** All rescues so far. Lists with different rescues have diverged, and cannot be merged. */
   readonly rescues: readonly { readonly id: string; readonly lost: readonly string[] }[];
+  /** The roster that a planned change leads to. */
   readonly next?: Roster | undefined;
+  /** The roster before the switch, while the new replicas are copying data. */
   readonly before?: Before | undefined;
 }
 
 interface Before extends Roster {
   readonly moved: readonly number[];
-  /** By partition: nodes that stand in for its former replicas, because all of those are lost. */
+  /**
+   * For each partition whose former replicas are all lost, the earlier replicas to copy from
+   * instead.
+   */
   readonly standIns?: Readonly<Record<number, readonly Member[]>>;
 }
 
-/** The votes of one member on the list after its own. Each version is one decision. */
+/**
+ * One member's Paxos acceptor state for the next list. Each list version is a separate Paxos
+ * instance.
+ */
 export interface ListVotes extends Votes {
   readonly proposal?: MemberList | undefined;
 }
 
-/** A ballot without a proposal asks for a promise. */
+/** A prepare request if it has no proposal, and otherwise an accept request. */
 export interface ListBallot {
   readonly ballot: string;
   readonly proposal?: MemberList | undefined;
@@ -49,7 +75,7 @@ export interface ListBallot {
 
 export const NO_LIST_VOTES: ListVotes = { promised: '', accepted: '' };
 
-/** The feature that must be final before the first change. */
+/** The feature that must be finalized before the first membership change. */
 export const MEMBER_LIST = 'member-list';
 export const MAX_MEMBERS = 100;
 export const MAX_REPLICATION = 9;
@@ -64,7 +90,7 @@ export function idsOf(members: readonly { readonly id: string }[]): string[] {
   return members.map(({ id }) => id);
 }
 
-/** The replicas of each partition. */
+/** Computes the replicas of each partition. */
 export function replicasBy({ members, replication }: Roster): (readonly Member[])[] {
   const placement = createPlacement(members, replication);
   return mapShared(placement.preference, (list) =>
@@ -72,17 +98,25 @@ export function replicasBy({ members, replication }: Roster): (readonly Member[]
   );
 }
 
-/** The replicas of each partition before the switch. Empty unless the list is a switched one. */
+/**
+ * Computes the replicas of each partition before the switch. The result is empty unless the list is
+ * a switched one.
+ */
 export function formerBy({ before }: MemberList): (readonly Member[])[] {
   return before ? replicasBy(before).map((replicas, at) => before.standIns?.[at] ?? replicas) : [];
 }
 
-/** Enough of `count` that every majority has one of them: 2 of 3, 3 of 5. */
+/**
+ * Returns the smallest number out of `count` nodes that overlaps every majority: 2 of 3, or 3 of 5.
+ */
 export function blockingCount(count: number): number {
   return count - majority(count) + 1;
 }
 
-/** The switched list after a planned one, or the final list after a switched one. */
+/**
+ * Returns the switched list that follows a planned one, or the final list that follows a switched
+ * one.
+ */
 export function stepAfter(list: MemberList): MemberList {
   const { members, replication, moved, next, before, lost } = list;
   invariant((next ?? before) !== undefined, 'a member change would advance that has not begun');
@@ -93,7 +127,8 @@ export function stepAfter(list: MemberList): MemberList {
     if (!hasLost) return { ...final, absent: [], lost: [] };
     const standIns = standInsAfter(list);
     if (Object.keys(standIns).length === 0) return withoutLost(final);
-    // By a list without `before`, they would delete the last copies. So the next switch follows at once.
+    // Under a list without `before`, the stand-ins would delete the last copies. So the next switch
+    // follows immediately.
     const switched = stepAfter(withoutLost(list));
     return { ...switched, before: { members, replication, moved, standIns } };
   }
@@ -108,7 +143,7 @@ export function stepAfter(list: MemberList): MemberList {
   };
 }
 
-/** The former replicas that are left of partitions whose new replicas are all lost. */
+/** Finds the surviving former replicas of each partition whose new replicas are all lost. */
 function standInsAfter(list: MemberList): Record<number, Member[]> {
   const { lost, absent } = list;
   const former = formerBy(list);
@@ -127,7 +162,9 @@ export function withoutLost(list: MemberList): MemberList {
   return { ...list, next: { members, replication: list.replication } };
 }
 
-/** Whether `later` has all rescues of `own`. If not, the two have diverged for ever. */
+/**
+ * Whether `later` includes all rescues of `own`. If not, the two lists have diverged permanently.
+ */
 export function descendsFrom(later: MemberList, own: MemberList): boolean {
   return own.rescues.every(({ id }, at) => later.rescues[at]?.id === id);
 }
@@ -137,7 +174,7 @@ export function isLostSince(own: MemberList, later: MemberList, nodeId: string):
   return later.rescues.slice(own.rescues.length).some(({ lost }) => lost.includes(nodeId));
 }
 
-/** Equal for the same nodes in the same zones. */
+/** Returns a string that is equal for two sets if they have the same nodes in the same zones. */
 export function nameOfSet(members: readonly Member[]): string {
   return members
     .map(({ id, zone }) => `${id}/${zone}`)

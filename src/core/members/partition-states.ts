@@ -1,28 +1,36 @@
+// The state machine that tracks whether a node has a partition's data, as membership changes move
+// partitions between nodes. The "switch" is the step of a change at which requests start to go to
+// the new replicas.
+
 import type { Member } from '../cluster/placement.js';
 import type { Layout } from './layout.js';
 import { EVERY_PARTITION, idsOf, type MemberList } from './member-list.js';
 
 /**
- * The state of one partition on one node. These words are stored, and sent between nodes.
+ * The state of one partition on one node. These strings are stored on disk and sent between nodes.
  *
- * - `none`: no replica. Records that it still has are deleted.
- * - `ahead`: it will join at the switch, and copies ahead.
- * - `arriving`: it has joined, and is not filled yet. It has never answered for the partition.
- * - `lacking`: it is a replica, but has lost its data or missed a change.
- * - `held`: it serves.
- * - `left`: it has left at the switch, and is a source until the change is over.
+ * - `none`: the node is not a replica. Any records that it still has are deleted.
+ * - `ahead`: it becomes a replica at the switch, and is copying data in advance.
+ * - `arriving`: it became a replica at the switch, and is still copying. It has never served the
+ *   partition.
+ * - `lacking`: it is a replica, but has lost its data or missed a membership change.
+ * - `held`: it has the data, and serves the partition.
+ * - `left`: it stopped being a replica at the switch. Others copy from it until the change ends.
  */
 export type PartitionState = (typeof PARTITION_STATES)[number];
 export const PARTITION_STATES = ['none', 'ahead', 'arriving', 'lacking', 'held', 'left'] as const;
 
-/** `state` for all partitions of which the node is a replica, and `none` for the others. */
+/** Returns `state` for each partition that the node replicates, and `none` for the others. */
 export function statesOf(layout: Layout, nodeId: string, state: PartitionState): PartitionState[] {
   return EVERY_PARTITION.map((partition) =>
     idsOf(layout.replicasOf(partition)).includes(nodeId) ? state : 'none',
   );
 }
 
-/** The states of a node that goes from one list to a later one, however many it has missed. */
+/**
+ * Computes a node's partition states when it moves from one member list to a later one, however
+ * many lists it has missed.
+ */
 export function statesAfter(
   states: readonly PartitionState[],
   from: MemberList,
@@ -33,11 +41,15 @@ export function statesAfter(
   return states.map((state, partition) => {
     const since = from.moved[partition];
     const isMoving = to.isMoving(partition);
+    // The partition has not been switched between the two lists.
     if (since === to.list.moved[partition]) {
       if (state === 'ahead') return isAmong(to.plannedOf(partition)) ? state : 'none';
       if (state === 'left' && !isMoving) return 'none';
       return state === 'arriving' && !isMoving ? 'lacking' : state;
     }
+    // The partition has been switched. The node's data is still complete only if it had the data
+    // under the placement immediately before the latest switch, as a replica or in place of lost
+    // replicas.
     const standsIn = state === 'left' && isAmong(to.formerOf(partition));
     const hasHeld = (state === 'held' || standsIn) && since === to.list.before?.moved[partition];
     if (!isAmong(to.replicasOf(partition))) return hasHeld ? 'left' : 'none';
@@ -46,10 +58,12 @@ export function statesAfter(
   });
 }
 
+/** Whether the node is a replica that must copy data before it can serve the partition. */
 export function isUnfilled(state: PartitionState | undefined): boolean {
   return state === 'arriving' || state === 'lacking';
 }
 
+/** Whether other nodes can copy the partition from a node in this state. */
 export function isSource(state: PartitionState | undefined): boolean {
   return state === 'held' || state === 'left';
 }

@@ -1,36 +1,45 @@
+// Decides when a replica has copied a partition from enough other nodes (its sources) to be sure of
+// having every acknowledged write. This determines when the replica may serve the partition, and
+// when a membership change may end. "Former" replicas are those from before the change.
+
 import type { Member } from '../cluster/placement.js';
 import { invariant } from '../invariant.js';
 import type { Layout } from './layout.js';
 import { blockingCount, idsOf } from './member-list.js';
 import type { PartitionState } from './partition-states.js';
 
-/** How far a replica has come with the other replicas of one partition. */
+/** A replica's progress in copying one partition from the other replicas. */
 export interface SourceProgress {
   readonly layout: Layout;
   readonly partition: number;
   readonly nodeId: string;
-  /** Whether that node was read after it had recorded the list. */
+  /**
+   * Whether the given node's data was copied after that node had stored the current member list.
+   */
   readonly hasRead: (nodeId: string) => boolean;
-  /** The state of the partition on that node, by this list; undefined if it has not said. */
+  /**
+   * Returns the partition's state on the given node under this list, or undefined if it has not
+   * reported one.
+   */
   readonly stateOf: (nodeId: string) => PartitionState | undefined;
 }
 
-/** The other nodes that may have records of the partition. */
+/** Lists the other nodes that may have records of the partition. */
 export function sourcesOf(layout: Layout, partition: number, nodeId: string): string[] {
   const ids = idsOf([...layout.formerOf(partition), ...layout.replicasOf(partition)]);
   return [...new Set(ids)].filter((id) => id !== nodeId && layout.has(id));
 }
 
-/** Whether the replica has read all that it needs to answer for the partition. */
+/** Whether the replica has copied everything that it needs to serve the partition. */
 export function isFilled(progress: SourceProgress): boolean {
   const state = progress.stateOf(progress.nodeId);
-  // In these two states the replica has never answered by the present list.
+  // In these two states, the replica has never served the partition under the current list.
   return (
     coversFormer(progress) && (state === 'arriving' || state === 'left' || coversPresent(progress))
   );
 }
 
-/** Whether the replica has all that any former replica had, so that the change may end. */
+/** Whether the replica has everything that any former replica had, so that the change may end. */
 export function isSynced(progress: SourceProgress): boolean {
   const { layout, partition, nodeId, hasRead } = progress;
   invariant(layout.isMoving(partition), 'a partition would count as synced with no former replica');
@@ -43,8 +52,9 @@ export function isSynced(progress: SourceProgress): boolean {
 }
 
 /**
- * What was acknowledged before the switch. QUORUM needs one of every majority, whoever was declared
- * dead. LOCAL_QUORUM needs the same within the zone, and ONE needs every replica that leaves.
+ * Whether the replica has all writes that were acknowledged before the change. QUORUM writes
+ * require a source from every majority, regardless of which nodes were declared dead. LOCAL_QUORUM
+ * requires the same within the zone, and ONE requires every replica that is leaving.
  */
 function coversFormer(progress: SourceProgress): boolean {
   const { layout, partition, nodeId, hasRead } = progress;
@@ -58,8 +68,9 @@ function coversFormer(progress: SourceProgress): boolean {
 }
 
 /**
- * What the replica may have acknowledged by the present list (../cluster/replica-groups.ts). A
- * replica that is arriving has nothing of that. If it were waited for, each could wait for the other.
+ * Whether the replica has all writes that it may have acknowledged under the current list (see
+ * ../cluster/replica-groups.ts). An `arriving` replica has never served the partition, so it has
+ * none of them and counts as copied. Otherwise, two replicas could wait for each other.
  */
 function coversPresent(progress: SourceProgress): boolean {
   const { layout, partition, hasRead, stateOf } = progress;
@@ -70,6 +81,10 @@ function coversPresent(progress: SourceProgress): boolean {
   );
 }
 
+/**
+ * Whether the copied nodes overlap every majority of `replicas`, both overall and in this node's
+ * zone.
+ */
 function covers(
   progress: SourceProgress,
   replicas: readonly Member[],
@@ -84,7 +99,9 @@ function covers(
   );
 }
 
-/** Whether one of every majority counts, or else all that can be asked. */
+/**
+ * Whether the copied nodes overlap every majority of `ids`, or else include all that are available.
+ */
 function meetsMajorities(
   ids: readonly string[],
   canBeAsked: (id: string) => boolean,
@@ -95,7 +112,10 @@ function meetsMajorities(
   );
 }
 
-/** A leaving replica that has lost its data says `none`. Waiting for it would gain nothing. */
+/**
+ * Whether to wait for a source. A leaving replica that has lost its data reports `none`, and
+ * waiting for it would gain nothing.
+ */
 function mustBeRead({ layout, stateOf }: SourceProgress, id: string): boolean {
   return layout.awaits(id) && stateOf(id) !== 'none';
 }

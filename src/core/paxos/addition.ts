@@ -1,14 +1,19 @@
+// Encodings for atomic counter additions: the counter's stored value, and the resulting sum as it
+// is kept in the key's deduplication table, which gives a retried request its original result.
+
 import { latin1Of } from '../bytes.js';
 import type { Version } from '../records/version.js';
 
 const WORD = 0x1_0000_0000;
 
-/** The value of a counter: an integer as decimal digits. */
+/** Encodes a counter's value as decimal digits. */
 export function encodeCount(count: number): Uint8Array {
   return Buffer.from(String(count), 'latin1');
 }
 
-/** Undefined if the value is not a counter, or too large for an exact JavaScript number. */
+/**
+ * Returns undefined if the value is not a counter, or is too large for an exact JavaScript number.
+ */
 export function decodeCount(value: Uint8Array): number | undefined {
   const text = latin1Of(value);
   const count = /^-?\d{1,16}$/.test(text) ? Number(text) : Number.NaN;
@@ -16,19 +21,23 @@ export function decodeCount(value: Uint8Array): number | undefined {
 }
 
 /**
- * What the deduplication table stores for an addition, so that a retry gets the same sum. The
- * table has room for one version and for nothing else. An addition does not need the writer id of
- * that version, so the sum takes its place.
+ * Packs an addition's sum into a version, so that a retry gets the same sum. A deduplication table
+ * entry can hold only one version as its result. An addition does not need that version's writer
+ * id, so the sum replaces it, as a signed 64-bit integer.
  */
 export function withSum({ wallMs, logical }: Version, sum: number): Version {
   return { wallMs, logical, writerHi: Math.floor(sum / WORD) >>> 0, writerLo: sum >>> 0 };
 }
 
+/** Extracts the sum that {@link withSum} packed into a version. */
 export function sumIn({ writerHi, writerLo }: Version): number {
   return (writerHi | 0) * WORD + writerLo;
 }
 
-/** The version that users see: at most that of the change, and above all earlier ones. */
+/**
+ * Returns the version that users see. It is at most that of the addition, and above all earlier
+ * ones.
+ */
 export function withoutSum({ wallMs, logical }: Version): Version {
   return { wallMs, logical, writerHi: 0, writerLo: 0 };
 }

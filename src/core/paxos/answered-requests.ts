@@ -1,3 +1,7 @@
+// Looks up and records request results in a key's deduplication table, so that a retried
+// LINEARIZABLE request gets its original result instead of taking effect twice. A request's id is a
+// version: a timestamp plus the writer id of its client. dedup-table.ts has the encoding.
+
 import { invariant } from '../invariant.js';
 import {
   ANSWERED,
@@ -15,50 +19,51 @@ import { reachMs } from '../clocks/hlc.js';
 import { MAX_RETRY_AGE_MS, REPLICA_DRIFT_FACTOR } from '../limits.js';
 import { compareVersions, higherVersion, type Version } from '../records/version.js';
 
-/*
- * A retry must get the answer of its first attempt, but a table has room for few requests. If a
- * dropped request looked new, its retry would take effect twice. So the *floor* of the table rises
- * to the highest dropped id, and an id at or below it that is listed nowhere counts as forgotten.
- * Dropped requests that may still be retried move to the *overflow* (dedup-overflow.ts).
- *
- * With room for three, and ids that name their writer and their time:
- *
- *   event                        floor  listed        overflow  a retry of a1 is
- *   a1, b2 and b3 are answered   0      a1 b2 b3                answered
- *   b4 is answered               a1     b2 b3 b4      a1        answered, by the overflow
- *   a5 says that a1 has ended    b2     b3 b4 a5      b2        forgotten
- *
- * A node with a wrong clock can push the floor ahead of the present time, where it says nothing
- * about present requests. A *mark* then stands in for it: an entry just above the highest present
- * request that was dropped.
- */
+// A table holds only a few requests. If an evicted request looked new, its retry would take effect
+// twice. So the table's *floor* rises to the highest evicted id, and an unlisted id at or below the
+// floor counts as forgotten. Evicted requests that may still be retried move to the *overflow*,
+// which has a small table for each writer (dedup-overflow.ts).
+//
+// For example, with a capacity of three, and ids that consist of a writer and a time:
+//
+//   event                        floor  listed        overflow  a retry of a1 is
+//   a1, b2 and b3 complete       0      a1 b2 b3                found in the table
+//   b4 completes                 a1     b2 b3 b4      a1        found in the overflow
+//   a5 says that a1 has ended    b2     b3 b4 a5      b2        forgotten
+//
+// A node with a wrong clock can push the floor into the future, where it says nothing about current
+// requests. A *floor mark* then substitutes for it: an entry just above the highest current request
+// that was evicted.
 
-/** What a record knows about a request. */
+/** The result of looking up a request. The kind `answered` means that its result is recorded. */
 export type Remembered =
   | { readonly kind: 'answered'; readonly result: number; readonly version: Version }
-  /** The request was never answered: it is not listed, and is above all of its writer that were dropped. */
+  /**
+   * The request never completed: it is not listed, and is above all evicted requests of its writer.
+   */
   | { readonly kind: 'new' }
-  /** The request may have been answered and dropped from the table, so it must not be applied. */
+  /** The request may have completed and been evicted from the table, so it must not be applied. */
   | { readonly kind: 'forgotten' };
 
 /**
- * Describes a floor that is ahead of the present time. This happens when a node with a wrong clock
- * has written the key. Every new request is then below the floor, and would be refused as
- * forgotten.
+ * Describes a floor that is in the future. This happens when a node with a wrong clock has written
+ * the key. Every new request is then below the floor, and would be rejected as forgotten.
  */
 export interface FloorAhead {
   /**
-   * The highest request id that is ahead, dropped or listed. It only rises, and only when a node
+   * The highest future request id, whether evicted or listed. It only rises, and only when a node
    * with a wrong clock writes the key again.
    */
   readonly highest: Version;
-  /** Requests above this wall time are ahead. Those up to it may come from a right clock. */
+  /**
+   * Requests above this wall time are in the future. Those up to it may come from a correct clock.
+   */
   readonly beyondMs: number;
-  /** How many listed requests are ahead. */
+  /** The number of listed requests that are in the future. */
   readonly listed: number;
 }
 
-/** Undefined when the floor is not ahead of a clock that shows `nowMs`. */
+/** Returns undefined unless the table's floor is in the future for a clock that shows `nowMs`. */
 export function floorAheadOf(
   dedupTable: Uint8Array,
   nowMs: number,
@@ -76,7 +81,10 @@ export function floorAheadOf(
   return { highest, beyondMs, listed };
 }
 
-/** Looks a request up. `ahead` is given if the floor is ahead, and so says nothing about it. */
+/**
+ * Looks up a request. `isSerial` means that its client has no other serial request in flight for
+ * the key. Pass `futureFloor` if the floor is in the future, and so says nothing about the request.
+ */
 export function recall(
   dedupTable: Uint8Array,
   id: Version,
@@ -91,6 +99,7 @@ export function recall(
       return { kind: 'answered', result: reader.result & ~SERIAL, version: { ...reader.version } };
     }
     if (order < 0) continue;
+    // This entry is newer than `id`. It may have replaced the request, or be a floor mark above it.
     if (isSerial && isSerialOfWriter(reader, id)) isForgotten = true;
     const isOfPresent = ahead !== undefined && reader.id.wallMs <= ahead.beyondMs;
     if (isOfPresent && reader.result === NOT_KNOWN) isForgotten = true;
@@ -126,8 +135,8 @@ function isSerialOfWriter(
 /**
  * Adds a request that the table does not list yet, and returns the new table.
  *
- * `maxDriftMs` is how far a healthy clock may be from the median. The writer of the request has
- * no open request that is more than `openMs` older.
+ * `maxDriftMs` is how far a healthy clock may be from the median. The request's writer has no
+ * request in flight that is more than `openMs` older than this one.
  */
 export function remember(
   dedupTable: Uint8Array,
@@ -141,19 +150,27 @@ export function remember(
   return update.moveDroppedToOverflow(update.insert(answered), answered.id, openMs);
 }
 
-/** One pass over a table, from its oldest request to its newest, in the three steps of `remember`. */
+/**
+ * One pass over a table, from its oldest request to its newest, in the three steps of
+ * `recordRequest`.
+ */
 class TableUpdate {
   readonly #reader: TableReader;
   readonly #ahead: FloorAhead | undefined;
   /** Requests before this wall time can no longer be retried. */
   readonly #oldestMs: number;
-  /** Requests after this wall time are ahead. They are dropped, to make room for present ones. */
+  /**
+   * Requests after this wall time are in the future. They are evicted to make space for current
+   * ones.
+   */
   readonly #endMs: number;
   readonly #dropped: AnsweredRequest[] = [];
   #floor: Version;
-  /** The highest dropped request of the present time, if the floor may be ahead of it. */
+  /**
+   * The highest evicted current request, if the floor may be in the future. It gets a floor mark.
+   */
   #toMark: Version | undefined;
-  /** Whether the reader stands at a request. */
+  /** Whether the reader is positioned at a request. */
   #hasRequest = false;
 
   constructor(
@@ -169,7 +186,9 @@ class TableUpdate {
     this.#advance();
   }
 
-  /** Drops requests that are too old to be retried, and the oldest until there is room. */
+  /**
+   * Evicts requests that are too old to be retried, and then the oldest ones until there is space.
+   */
   dropOldest(): void {
     const reader = this.#reader;
     for (; this.#hasRequest; this.#advance()) {
@@ -187,16 +206,16 @@ class TableUpdate {
     const isHigher = compareVersions(id, this.#floor) > 0;
     const lower = isHigher ? this.#floor : id;
     if (isHigher) this.#floor = id;
-    // The clock of another node may be up to 2 * maxDriftMs behind this one. That node may find
-    // the floor ahead when this one does not, and then it needs the mark.
+    // Another node's clock may be up to 2 * maxDriftMs behind this one. That node may consider the
+    // floor to be in the future when this one does not, and then it needs the floor mark.
     const mayBeAhead = this.#floor.wallMs > this.nowMs - 2 * this.maxDriftMs;
     const isOfPresent = lower.wallMs >= this.#oldestMs && lower.wallMs <= this.#endMs;
     if (mayBeAhead && isOfPresent) this.#toMark = lower;
   }
 
   /**
-   * The requests that stay, with `answered` and the mark in their places. A serial request replaces
-   * the one before it of the same client.
+   * Builds the table from the remaining requests, with `completed` and the floor mark in id order.
+   * A serial request replaces the previous serial request of the same client.
    */
   insert(answered: AnsweredRequest): Uint8Array {
     const reader = this.#reader;
@@ -214,10 +233,13 @@ class TableUpdate {
     return builder.finish();
   }
 
-  /** Keeps the dropped requests that may still be retried, and lets go of those that `id` has ended. */
+  /**
+   * Moves evicted requests that may still be retried to the overflow. Also removes those that the
+   * writer of `id` no longer has in flight.
+   */
   moveDroppedToOverflow(table: Uint8Array, id: Version, openMs: number): Uint8Array {
     const stored = this.#reader.overflow;
-    // Requests that are ahead were dropped without a trace, so an overflow would be incomplete.
+    // Future requests were evicted without being tracked, so an overflow would be incomplete.
     if (this.#ahead !== undefined) return table;
     if (this.#dropped.length === 0 && stored.length === 0) return table;
     const oldestMs = this.#oldestMs;
@@ -237,8 +259,8 @@ class TableUpdate {
 }
 
 /**
- * An entry that says {@link NOT_KNOWN} for all requests up to this one. Its id belongs to no
- * request, because no writer has this id.
+ * Creates a floor mark: an entry that reports {@link UNKNOWN_RESULT} for all requests up to this
+ * one. Its id belongs to no request, because no writer has this writer id.
  */
 function markAbove(forgotten: Version): AnsweredRequest {
   const id = { ...forgotten, writerHi: 0xffffffff, writerLo: 0xffffffff };

@@ -1,3 +1,7 @@
+// Ballot leases let a coordinator that repeatedly writes a key skip the Paxos prepare phase, like a
+// Multi-Paxos leader. Replicas use these functions to reject other writers' ballots during a lease.
+// A ballot is a version: a timestamp plus the id of its *writer*, the process that issued it.
+
 import { lastVersionOf } from '../clocks/hlc.js';
 import { isLeased, isPlainRecord, VERSION_AT } from '../records/record.js';
 import { compareBytesAt, encodeVersion, readWallMs, VERSION_BYTES } from '../records/version.js';
@@ -9,67 +13,66 @@ export const LEASE_MS = 128;
 const WRITER_AT = 8;
 const WRITER_BYTES = VERSION_BYTES - WRITER_AT;
 
-/*
- * A CASPaxos round needs two trips to a majority: prepare, then accept. A coordinator that keeps
- * writing the same key can skip the prepare with a *ballot lease*.
- *
- * A record that is proposed at ballot b may be marked as leased. A replica that stores it also
- * promises the next ballots to the writer of b, and to nobody else: all ballots after b and before
- * the next multiple of LEASE_MS. So once a majority has accepted b, its writer may send an accept
- * at a ballot b2 in that interval without a prepare. This is as safe as if that majority had
- * promised b2 and reported the record of b:
- *
- * - Nobody else can have a record chosen between b and b2. It would need a replica of that
- *   majority. Each of them holds b, or a later record of the same writer with the same lease, and
- *   refuses the ballots of others.
- * - The writer cannot overlook a record of its own between b and b2. It runs one round of a key at
- *   a time, and builds on what a majority accepted last. If it does not know whether a ballot was
- *   accepted, it prepares again.
- * - No two processes share a writer id, because it is drawn at every start. The clock of the node
- *   stamps b2, so no ballot is used twice. Plain writes that the node stamps for its clients have
- *   the same writer id, so replicas refuse them as well.
- * - A replica may forget a lease, or lose it with a damaged record. It then learns of the lease
- *   from other replicas, as of any promise, before it votes again
- *   (maintenance/bootstrap/rebuild.ts, maintenance/record-repair.ts).
- *
- * A lease covers ballots, not time. So it is safe with any clocks, and nobody waits for its end:
- * another coordinator prepares a ballot above the lease, which preempts b2.
- *
- * Ballots must not run ahead of the clocks. So a record is leased only if the same writer proposed
- * the one before, and only if its ballot is not ahead of the writer's clock.
- *
- * A horizon may drop a record together with its promise. So a delete is never leased, and an
- * expiring record only if it expires after the last ballot of the lease. A horizon that drops such a
- * record is above all these ballots, and refuses them itself. No clock takes part in this: a record
- * that has expired keeps its promise until a horizon has passed its expiry (records/horizon.ts).
- *
- * "Paxos Made Simple" (Lamport 2001) calls such a writer a distinguished proposer. CASPaxos
- * (Rystsov, arXiv 1802.07000, 2.2.1) piggybacks the next prepare on an accept. That needs to know
- * the next ballot in advance, and ours must be above the id of a request that has not arrived yet.
- */
+// A CASPaxos round needs two round trips to a majority: prepare, then accept.
+//
+// A record that is proposed at ballot b may be marked as leased. A replica that stores it also
+// promises the next ballots exclusively to the writer of b: all ballots after b and before the next
+// multiple of LEASE_MS. So once a majority has accepted b, its writer may send an accept at a
+// ballot b2 in that interval without a prepare. This is as safe as if that majority had promised b2
+// and reported the record of b:
+//
+// - No other writer can get a record chosen between b and b2. It would need a replica of that
+//   majority. Each of them holds b, or a later record of the same writer with the same lease, and
+//   rejects the ballots of others.
+// - The writer cannot overlook a record of its own between b and b2. It runs one round per key at a
+//   time, and builds on what a majority accepted last. If it does not know whether a ballot was
+//   accepted, it prepares again.
+// - No two processes share a writer id, because it is generated at every start. The node's clock
+//   issues b2, so no ballot is used twice. Plain (non-Paxos) writes that the node stamps for its
+//   clients have the same writer id, so replicas reject all plain writes in the interval as well.
+// - A replica may forget a lease, or lose it with a corrupt record. It then learns of the lease
+//   from other replicas, like any other promise, before it votes again
+//   (maintenance/bootstrap/rebuild.ts, maintenance/record-repair.ts).
+//
+// A lease covers ballots, not time. So it is safe with any clocks, and nobody waits for it to end:
+// another coordinator simply prepares a ballot above the lease, which preempts b2.
+//
+// Ballots must not run ahead of the clocks. So a record is leased only if the same writer proposed
+// the previous one, and only if its ballot is not ahead of the writer's clock.
+//
+// Tombstone GC may drop a record together with its promise. So a delete is never leased, and an
+// expiring record only if it expires after the last ballot of the lease. A GC horizon that drops
+// such a record is above all of those ballots, and rejects them itself. This does not depend on any
+// clock: an expired record keeps its promise until a horizon has passed its expiry
+// (records/horizon.ts).
+//
+// "Paxos Made Simple" (Lamport 2001) calls such a writer a distinguished proposer. CASPaxos
+// (Rystsov, arXiv 1802.07000, 2.2.1) instead piggybacks the next prepare on an accept. That
+// requires knowing the next ballot in advance, but ours must be above the id of a request that has
+// not arrived yet.
 
 /**
- * Whether a replica that holds `held` has promised the version of `record` to another writer.
- * Takes records or headers.
+ * Whether a replica must reject `record`, because the lease on its `stored` record promises that
+ * version to another writer. Takes records or headers.
  */
 export function leaseRefuses(held: Uint8Array, record: Uint8Array): boolean {
   if (!isLeased(held) || readWallMs(record, VERSION_AT) >= leasedUntilMs(held)) return false;
   return isPlainRecord(record) || !isSameWriter(held, record, VERSION_AT);
 }
 
-/** As {@link leaseRefuses}, for a ballot of 16 bytes. */
+/** Like {@link leaseRefuses}, but for an encoded ballot of 16 bytes. */
 export function leaseRefusesBallot(held: Uint8Array, ballot: Uint8Array): boolean {
   return (
     isLeased(held) && readWallMs(ballot, 0) < leasedUntilMs(held) && !isSameWriter(held, ballot, 0)
   );
 }
 
-/** The wall time of the first version that the lease does not cover. */
+/** Returns the wall time of the first version that the lease does not cover. */
 export function leasedUntilMs(held: Uint8Array): number {
   return (Math.floor(readWallMs(held, VERSION_AT) / LEASE_MS) + 1) * LEASE_MS;
 }
 
-/** The last version that the lease covers, 16 bytes. */
+/** Returns the last version that the lease covers, encoded as 16 bytes. */
 export function lastOfLease(held: Uint8Array): Uint8Array {
   return encodeVersion(lastVersionOf(leasedUntilMs(held) - 1));
 }

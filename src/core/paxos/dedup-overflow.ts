@@ -1,3 +1,8 @@
+// The overflow area of a key's deduplication table. That table lists recent LINEARIZABLE requests,
+// so that a retry gets its original result. Its *floor* is the highest request id that it has
+// evicted, and unlisted requests at or below the floor are rejected. A *writer* is the client that
+// issued an id.
+
 import { NO_BYTES } from '../bytes.js';
 import {
   compareVersions,
@@ -19,46 +24,54 @@ import {
   type AnsweredRequest,
 } from './dedup-table.js';
 
-/** Room for some 1,500 requests, or for 300 writers. Beyond it, the least active writer is dropped. */
+/**
+ * Enough for about 1,500 requests, or 300 writers. Beyond this, the least active writer is evicted.
+ */
 const MAX_OVERFLOW_BYTES = 16 * 1024;
 
 /**
- * The requests that a deduplication table has dropped for lack of room, by writer.
+ * The requests that a deduplication table has evicted for lack of space, grouped by writer.
  *
- * A hot key fills its table within milliseconds. With one floor for all writers, the others would
- * shut out a writer that is far away, or whose coordinator has frozen. So a dropped request moves to
- * a table of its writer, with a floor of its own. It stays there until a later request of that writer
- * says that it has ended (RIFL: Lee et al. 2015). An SDK has no more writes of a key open than such
- * a table holds.
+ * A hot key fills its table within milliseconds. With one floor for all writers, fast writers would
+ * lock out one that is far away, or whose coordinator has frozen. So an evicted request moves to a
+ * table for its writer, which has its own floor. It stays there until a later request from that
+ * writer says that it has ended (RIFL: Lee et al. 2015). An SDK never has more writes in flight for
+ * a key than such a table holds.
  *
- * Invariant: a request that was dropped from the main table is listed in the table of its writer,
- * or is at or below the floor of that table, or is at or below {@link Overflow.floor}.
+ * Invariant: a request that was evicted from the main table is listed in its writer's table, or is
+ * at or below that table's floor, or is at or below {@link DedupOverflow.floor}.
  *
- *   16 bytes  that floor
- *             for each writer, the least recently changed first: 2 bytes of length, and its table
+ * The encoding is that floor (16 bytes), followed by each writer's table with a 2-byte length
+ * prefix. The least recently changed table comes first.
  *
- * The floor of the main table is above all of these requests. So it is always safe to ignore or drop
- * the overflow, which is what earlier releases do.
+ * The floor of the main table is above all of these requests. So it is always safe to ignore or
+ * drop the overflow, which is what earlier releases do.
  */
 export class Overflow {
   floor: Version;
-  /** The floor of each table names its writer. */
+  /** One table per writer. The writer id in a table's floor identifies its writer. */
   readonly tables: Uint8Array[] = [];
 
-  /** Without bytes, only `mainFloor` bounds what was dropped. */
+  /** Decodes an overflow. If `bytes` is empty, only `mainFloor` bounds what was evicted. */
   constructor(bytes: Uint8Array, mainFloor: Version) {
     this.floor = bytes.length === 0 ? mainFloor : readVersion(bytes, 0);
     for (let at = VERSION_BYTES; at < bytes.length; at += 2 + readU16(bytes, at))
       this.tables.push(bytes.subarray(at + 2, at + 2 + readU16(bytes, at)));
   }
 
+  /**
+   * Finds a writer's table. A table starts with its floor, whose writer id is at offsets 8 and 12.
+   */
   tableOf({ writerHi, writerLo }: Version): Uint8Array | undefined {
     return this.tables.findLast(
       (table) => readU32(table, 12) === writerLo && readU32(table, 8) === writerHi,
     );
   }
 
-  /** Adds `added`, if given, to the table of `writer`, and drops its requests from before `fromMs`. */
+  /**
+   * Adds `added`, if given, to the table of `writer`, and evicts that table's requests from before
+   * `fromMs`.
+   */
   update(writer: Version, fromMs: number, added?: AnsweredRequest): void {
     const found = this.tableOf(writer);
     if (found !== undefined) this.tables.splice(this.tables.indexOf(found), 1);
@@ -80,7 +93,10 @@ export class Overflow {
     this.tables.push(builder.finish());
   }
 
-  /** Leaves out writers that have no request from `oldestMs` on, and those that do not fit. */
+  /**
+   * Encodes the overflow. Evicts writers that have no request at or after `oldestMs`, and those
+   * that do not fit.
+   */
   encode(oldestMs: number): Uint8Array {
     const { tables } = this;
     let length = tables.reduce((sum, table) => sum + 2 + table.length, VERSION_BYTES);
@@ -105,7 +121,7 @@ export class Overflow {
   }
 }
 
-/** The main table, and those of its overflow. */
+/** Returns the main table, followed by the tables in its overflow. */
 export function allTablesOf(dedupTable: Uint8Array): Uint8Array[] {
   const { overflow } = new TableReader(dedupTable);
   return [dedupTable, ...new Overflow(overflow, floorOf(dedupTable)).tables];

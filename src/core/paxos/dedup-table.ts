@@ -1,3 +1,7 @@
+// The binary encoding of a key's deduplication table, which lists the results of its most recent
+// LINEARIZABLE requests. A retry finds its request here and gets the same result, instead of taking
+// effect twice. Request ids are versions: a wall time, a logical counter and a writer id.
+
 import { invariant } from '../invariant.js';
 import {
   readU32,
@@ -10,37 +14,30 @@ import {
   type Version,
 } from '../records/version.js';
 
-/*
- * The request deduplication table of a key: what its record remembers of the last LINEARIZABLE
- * requests. A retry finds its request here and gets the same answer, instead of taking effect
- * twice.
- *
- * The table travels and is stored with every record that a LINEARIZABLE round writes, and it can
- * be larger than the value. So it is packed, and this file reads and changes the packed bytes
- * directly.
- *
- *   offset  bytes
- *    0      16     floor: the highest request id that was dropped
- *   16       1     number of requests
- *   17       1     number of writers
- *   18             the requests, in the order of their ids
- *                  the overflow, if there is one (dedup-overflow.ts)
- *                  the writers, 8 bytes each, in the order in which requests first name them
- *
- * Each request:
- *
- *   signed varint  wall time of the id, minus that of the id before it, or of the floor
- *   varint         logical counter of the id
- *   1 byte         writer of the id, as an index into the writers
- *   1 byte         result: what was answered
- *   signed varint  wall time of the version in the answer, minus that of the id
- *   varint         logical counter of that version
- *   1 byte         writer of that version, as an index into the writers
- *
- * Varints are those of protobuf: seven bits a byte, lowest first. A signed one has its sign in the
- * lowest bit. Few clients and coordinators write the same key, so a request usually takes eight or
- * nine bytes. One unpacked version alone would take sixteen.
- */
+// The table is sent and stored with every record that a LINEARIZABLE round writes, and can be
+// larger than the value. So it is packed, and this file works on the packed bytes directly.
+//
+//   offset  bytes
+//    0      16     floor: the highest request id that was evicted
+//   16       1     number of requests
+//   17       1     number of writers
+//   18             the requests, in the order of their ids
+//                  the overflow, if there is one (dedup-overflow.ts)
+//                  the writers, 8 bytes each, in the order in which requests first name them
+//
+// Each request:
+//
+//   signed varint  wall time of the id, minus that of the id before it, or of the floor
+//   varint         logical counter of the id
+//   1 byte         writer of the id, as an index into the writers
+//   1 byte         result code
+//   signed varint  wall time of the version in the result, minus that of the id
+//   varint         logical counter of that version
+//   1 byte         writer of that version, as an index into the writers
+//
+// Varints are those of protobuf: seven bits per byte, lowest first. A signed one has its sign in
+// the lowest bit. Few clients and coordinators write the same key, so a request usually takes eight
+// or nine bytes. One unpacked version alone would take sixteen.
 const ANSWERED_AT = VERSION_BYTES;
 const WRITERS_AT = ANSWERED_AT + 1;
 const REQUESTS_AT = WRITERS_AT + 1;
@@ -51,16 +48,16 @@ const MAX_REQUEST_BYTES = 2 * 7 + 2 * 3 + 3;
 const MAX_VARINT = 2 ** 49;
 
 /**
- * How many answered requests a table lists. Each names up to two writers, and one byte can
- * index the writers of 127 requests. Compare-and-sets that lost are counted too.
+ * The capacity of a table. Each request names up to two writers, and one byte can index the writers
+ * of 127 requests. Failed compare-and-sets count too.
  */
 export const MAX_REMEMBERED = 127;
 
-/** What was answered to a LINEARIZABLE request. These numbers are on disk. */
+/** The possible results of a LINEARIZABLE request. These numbers are stored on disk. */
 export const ANSWERED = {
   /** The request took effect. The version is that of the change. */
   applied: 1,
-  /** A compare-and-set found something else. The version is that of what it found. */
+  /** A compare-and-set did not match. The version is that of the value that it found. */
   lost: 2,
   /** A client asked for the outcome before the request arrived. The request never takes effect. */
   never: 3,
@@ -69,8 +66,8 @@ export const ANSWERED = {
 } as const;
 
 /**
- * Stands in place of an {@link AnsweredCode} when the answer is no longer known. The request can
- * no longer take effect.
+ * Replaces a {@link DedupResultCode} when the result is no longer known. The request can no longer
+ * take effect.
  */
 export const NOT_KNOWN = 0;
 
@@ -79,13 +76,13 @@ export type AnsweredCode = (typeof ANSWERED)[keyof typeof ANSWERED];
 const CODES: ReadonlySet<number> = new Set(Object.values(ANSWERED));
 
 /**
- * A flag in the result of a *serial* request: its client has no other serial request on this key
- * in flight. On the wire it is `in_turn`.
+ * A flag in the result of a *serial* request: one whose client has no other serial request in
+ * flight for this key. It is called `in_turn` in the proto file.
  *
- * When many clients change one key at the same time, the table would soon drop requests that are
- * still being retried, and a retry could not learn its outcome. The next serial request of a
- * client proves that the client has the answer to the one before. So it replaces that one, and
- * each client takes up one place.
+ * When many clients change one key concurrently, the table would soon evict requests that are still
+ * being retried, and a retry could not learn its outcome. A client's next serial request proves
+ * that it has received the response to the previous one. So it replaces that entry, and each client
+ * occupies only one.
  */
 export const SERIAL = 0x80;
 
@@ -93,11 +90,12 @@ export function isAnsweredCode(code: number): code is AnsweredCode {
   return CODES.has(code);
 }
 
+/** A completed request and its result. */
 export interface AnsweredRequest {
   readonly id: Version;
   /**
-   * An {@link AnsweredCode}, possibly with {@link SERIAL}. Later releases may use other values
-   * from 0 to 255.
+   * A {@link DedupResultCode}, possibly combined with {@link SERIAL_FLAG}. Later releases may use
+   * other values from 0 to 255.
    */
   readonly result: number;
   readonly version: Version;
@@ -122,12 +120,12 @@ export function mayBeDedupTable(bytes: Uint8Array): boolean {
   );
 }
 
-/** The highest request id that the table has dropped. */
+/** Returns the table's floor: the highest request id that it has evicted. */
 export function floorOf(dedupTable: Uint8Array): Version {
   return readVersion(dedupTable, 0);
 }
 
-/** `dedupTable`, which has no overflow, with this one. */
+/** Returns `dedupTable` with `overflow` inserted. The table must not have an overflow yet. */
 export function withOverflow(dedupTable: Uint8Array, overflow: Uint8Array): Uint8Array {
   if (overflow.length === 0) return dedupTable;
   const at = dedupTable.length - (dedupTable[WRITERS_AT] as number) * WRITER_BYTES;
@@ -149,7 +147,10 @@ export class TableReader implements AnsweredRequest {
   left: number;
   #at = REQUESTS_AT;
   readonly #writersAt: number;
-  /** The writers that `id` and `version` have now. They seldom change from one request to the next. */
+  /**
+   * The current writer indexes of `id` and `version`, cached because they seldom change between
+   * requests.
+   */
   #idWriter = -1;
   #versionWriter = -1;
 
@@ -173,7 +174,10 @@ export class TableReader implements AnsweredRequest {
     return this.#at <= this.#writersAt;
   }
 
-  /** The bytes between requests and writers. Passes over the requests that are left. */
+  /**
+   * The overflow, which lies between the requests and the writers. Reading it skips the remaining
+   * requests.
+   */
   get overflow(): Uint8Array {
     while (this.next());
     return this.dedupTable.subarray(this.#at, this.#writersAt);
@@ -206,7 +210,10 @@ export class TableReader implements AnsweredRequest {
   }
 }
 
-/** Shared buffers for the requests and the writers of the {@link TableBuilder} in use. */
+/**
+ * Scratch buffers for the requests and the writers, shared by all {@link DedupTableBuilder}
+ * instances.
+ */
 const REQUESTS = new Uint8Array(MAX_REMEMBERED * MAX_REQUEST_BYTES);
 const WRITER_WORDS = new Uint32Array(4 * MAX_REMEMBERED);
 

@@ -1,3 +1,6 @@
+// The wire encoding of an expectation: the condition of a compare-and-set, which requires a key to
+// have a given version, to have a given value, or to be absent.
+
 import type { Expectation } from './linear-decision.js';
 import { encodeVersion, readVersion, VERSION_BYTES } from '../records/version.js';
 
@@ -6,8 +9,8 @@ const VALUE = 2;
 const ABSENT = 3;
 
 /**
- * The expectation as it is sent: one byte for its kind, then the version or the value. A request
- * without an expectation has no bytes here.
+ * Encodes an expectation as one byte for its kind, followed by the version or the value. A request
+ * without an expectation sends no bytes instead.
  */
 export function encodeExpectation(expect: Expectation): Uint8Array {
   switch (expect.kind) {

@@ -1,3 +1,10 @@
+// Computes the record that a coordinator proposes in a CASPaxos round for a LINEARIZABLE request,
+// given what the prepare phase found. Start at `decide`.
+//
+// Each record carries a deduplication table of recent request results, so that a retry gets its
+// original result. The table's *floor* is the highest request id that it has evicted. A *plain*
+// write is one at any other consistency level, which normally bypasses Paxos.
+
 import { NO_BYTES } from '../bytes.js';
 import { decodeCount, encodeCount, withoutSum, withSum } from './addition.js';
 import {
@@ -27,15 +34,18 @@ export type LinearChange =
   | { readonly kind: 'read' }
   | { readonly kind: 'write'; readonly next: NextValue; readonly expect?: Expectation }
   /**
-   * Adds to a counter, which keeps its expiry. If it has none, it gets `ttlMs`. The answer is
-   * `lost` if the key holds something else, or if the sum would be out of bounds.
+   * Adds to a counter, which keeps its expiry. If it has none, it gets `ttlMs`. The result is
+   * `lost` if the key does not hold a counter, or if the sum would be out of bounds.
    */
   | { readonly kind: 'add'; readonly delta: number; readonly ttlMs?: number }
-  /** Asks what became of another request. If that has not taken effect yet, it never will. */
+  /**
+   * Queries the outcome of an earlier request with this id. If that has not taken effect yet, it
+   * never will.
+   */
   | { readonly kind: 'outcome' }
   /**
-   * A plain write that a round must complete. Its id is its own stamp. It takes effect unless the
-   * value has changed since that stamp.
+   * A plain write that must be completed by a round. Its id is its own version. It takes effect
+   * unless the value has changed since that version.
    */
   | { readonly kind: 'plain'; readonly next: NextValue };
 
@@ -45,7 +55,7 @@ export interface NextValue {
   readonly expiresAtMs?: number | undefined;
 }
 
-/** What a compare-and-set expects the present value to be. */
+/** What a compare-and-set expects the current value to be. */
 export type Expectation =
   | { readonly kind: 'version'; readonly version: Version }
   | { readonly kind: 'value'; readonly value: Uint8Array }
@@ -53,18 +63,20 @@ export type Expectation =
 
 export interface LinearRequest {
   readonly key: Uint8Array;
-  /** The stamp of the request, the same in all its attempts. Its ballots are above it. */
+  /** The version that identifies the request in all its attempts. Its ballots are above it. */
   readonly id: Version;
   readonly change: LinearChange;
-  /** Whether the client has no other such request on this key in flight: see {@link SERIAL}. */
+  /**
+   * Whether the client has no other serial request in flight for this key. See {@link SERIAL_FLAG}.
+   */
   readonly isSerial?: boolean;
-  /** How much older than `id` the oldest open request of its writer on this key is. Default: 0. */
+  /** How much older than `id` the client's oldest request in flight for this key is. Default: 0. */
   readonly openMs?: number;
   /** Whether no earlier attempt of this request has taken effect, or still can. Default: false. */
   readonly isFresh?: boolean;
   /** For a plain write: replicas may hold it already, and clients may have read it. */
   readonly mayBeStored?: boolean;
-  /** {@link Proposal.floorAhead} of an earlier, preempted ballot of this request. */
+  /** The {@link Proposal.futureFloor} of an earlier, preempted ballot of this request. */
   readonly previousFloor?: Version | undefined;
 }
 
@@ -72,7 +84,10 @@ export interface LinearRequest {
 export interface Prepared {
   /** The newest record that any replica of the majority holds; undefined when none holds any. */
   readonly record: Uint8Array | undefined;
-  /** The version of absence: the highest horizon that any of these replicas has committed. */
+  /**
+   * The highest tombstone GC horizon that these replicas have committed. An absent key has this
+   * version.
+   */
   readonly horizon: Version;
   readonly ballot: Version;
   /** The version of a put or delete that shares its round with later ones. Default: the ballot. */
@@ -84,7 +99,7 @@ export interface Prepared {
 }
 
 /**
- * The request may have been answered and dropped from the deduplication table, so it is never
+ * The request may have completed and been evicted from the deduplication table, so it is never
  * applied. Only a request with an id above `floor` is known to be new.
  */
 export interface Forgotten {
@@ -92,7 +107,7 @@ export interface Forgotten {
   readonly floor: Version;
 }
 
-/** A majority must accept this record before `result` is answered. */
+/** A record that a majority must accept before `result` is returned to the client. */
 export interface Proposal {
   readonly kind: 'propose';
   readonly record: Uint8Array;
@@ -100,8 +115,8 @@ export interface Proposal {
   /** Whether the value or its expiry changes. */
   readonly isChange: boolean;
   /**
-   * Set when the request was let in although it is below the floor, because a wrong clock had set
-   * that floor ahead. This is {@link FloorAhead.highest}.
+   * Set if the request was admitted although it is below the floor, because a wrong clock had
+   * pushed that floor into the future. This is {@link FutureFloor.highest}.
    */
   readonly floorAhead: Version | undefined;
 }
@@ -117,13 +132,13 @@ export interface LinearResult {
 }
 
 /**
- * The change function of CASPaxos (Rystsov, arXiv 1802.07000): decides what a coordinator
- * proposes, given what a majority has promised and holds. It does no I/O. The deduplication table
- * is part of the state that a round reads and writes.
+ * The change function of CASPaxos (Rystsov, arXiv 1802.07000): decides what a coordinator proposes,
+ * given what a majority has promised and holds. It does no I/O. The deduplication table is part of
+ * the state that a round reads and writes.
  *
- * Every proposal is a record whose version is the ballot, even for a read or a lost
+ * Every proposal is a record whose version is the ballot, even for a read or a failed
  * compare-and-set. Once a majority has accepted that record, it wins everywhere, and only then is
- * the result answered. A record that repeats the old value keeps `changed`, the version that users
+ * the result returned. A record that repeats the old value keeps `changed`, the version that users
  * see.
  */
 export function decide(
@@ -132,7 +147,7 @@ export function decide(
   held = prepared.record && decodeRecord(prepared.record),
 ): Proposal | Forgotten {
   const { id, change } = request;
-  // If the ballot were below the id, the record with the answer could look older than a retry of
+  // If the ballot were below the id, the record with the result could look older than a retry of
   // the request. The retry would then take effect again.
   invariant(
     compareVersions(prepared.ballot, id) > 0,
@@ -154,7 +169,9 @@ export function decide(
   return isMet ? register.write(change.next, ANSWERED.applied, writeAt, writeAt) : register.lose();
 }
 
-/** A write or addition that is not new gets its first answer again, if the key still has it. */
+/**
+ * Gives a retried write or addition its original result, if the deduplication table still has it.
+ */
 function decideRetry(register: Register, known: Remembered): Proposal | Forgotten {
   return known.kind === 'answered' && known.result !== NOT_KNOWN
     ? register.keep(known.result as AnsweredCode, known.version)
@@ -176,7 +193,10 @@ function decideAddition(register: Register, delta: number, ttlMs: number | undef
   return register.write(next, ANSWERED.added, withSum(prepared.ballot, sum));
 }
 
-/** A request that has no answer yet gets one here, so that it cannot take effect later. */
+/**
+ * Reports a request's outcome. If the request has no result yet, records one so that it cannot take
+ * effect later.
+ */
 function decideOutcome(register: Register, known: Remembered): Proposal {
   const { changed, prepared } = register;
   switch (known.kind) {
@@ -202,7 +222,7 @@ function decidePlainWrite(
 ): Proposal | Forgotten {
   const { request, prepared, held, changed } = register;
   if (known.kind === 'answered') {
-    // If a newer change has replaced the write, it is answered as lost, even if it took effect.
+    // If a newer change has replaced the write, it is reported as lost, even if it took effect.
     const { result, version } = known;
     return result === NOT_KNOWN || (result === ANSWERED.applied && !isAt(version, changed))
       ? register.keep(ANSWERED.lost, changed)
@@ -222,11 +242,14 @@ function decidePlainWrite(
   return held === undefined ? { kind: 'forgotten', floor: prepared.horizon } : register.lose();
 }
 
-/** A key as one request finds it, and the records that the request can propose for it. */
+/**
+ * The CASPaxos register: a key's state as one request finds it, with methods that build its
+ * proposals.
+ */
 class Register {
-  /** Undefined if the key is absent, deleted or expired. */
+  /** The current value, or undefined if the key is absent, deleted or expired. */
   readonly present: RecordFields | undefined;
-  /** The version of the last change, or of absence. */
+  /** The version of the last change, or the tombstone GC horizon if the key has no record. */
   readonly changed: Version;
   readonly table: Uint8Array;
   readonly #ahead: FloorAhead | undefined;
@@ -251,7 +274,7 @@ class Register {
       : recall(this.table, id, isSerial, this.#ahead);
   }
 
-  /** The deduplication table with this answer to the request added. */
+  /** Returns the deduplication table with this result recorded for the request. */
   tableWith(code: AnsweredCode | 0, version: Version): Uint8Array {
     const { id, isSerial, openMs } = this.request;
     const { nowMs, reachMs } = this.prepared;
@@ -259,18 +282,20 @@ class Register {
     return remember(this.table, answered, nowMs, reachMs - nowMs, openMs);
   }
 
-  /** Proposes the present value again. */
+  /** Proposes the current value again. */
   keep(code: AnsweredCode | 0, version: Version | undefined, table = this.table): Proposal {
     return this.#propose(this.present ?? {}, this.changed, table, { code, version });
   }
 
-  /** Keeps the value, and remembers that the request has lost. */
+  /**
+   * Keeps the value, and records that the request lost: its condition failed or it was superseded.
+   */
   lose(): Proposal {
     const table = this.tableWith(ANSWERED.lost, this.changed);
     return this.keep(ANSWERED.lost, changedOf(this.held), table);
   }
 
-  /** Proposes a new value. It changes the key at the ballot, unless `changedAt` is given. */
+  /** Proposes a new value. The version of the change is the ballot, unless `changedAt` is given. */
   write(
     next: NextValue,
     code: AnsweredCode = ANSWERED.applied,
@@ -294,7 +319,10 @@ class Register {
       expiresAtMs,
       changed: changedAt === undefined || isAt(ballot, changedAt) ? undefined : changedAt,
       dedupTable,
-      // A horizon must not drop the record, and its promise with it, before the end of the lease.
+      // A lease lets this coordinator skip its next prepare (ballot-lease.ts). It is taken only if
+      // the same coordinator proposed the previous record, and the ballot is not ahead of the
+      // clock. Tombstone GC must not drop the record, and its promise with it, before the lease
+      // ends.
       leased:
         value !== undefined &&
         (expiresAtMs === undefined || expiresAtMs >= ballot.wallMs + LEASE_MS) &&
@@ -308,12 +336,13 @@ class Register {
 }
 
 /**
- * Decides whether to let in a request that is below the floor because a wrong clock has set that
- * floor ahead. Otherwise the key would refuse every request until real time reaches the floor.
+ * Decides whether to admit a request that is below the floor because a wrong clock has pushed that
+ * floor into the future. Otherwise the key would reject every request until real time reaches the
+ * floor. Returns the future floor if the request is admitted.
  *
- * Only a fresh request is let in. If its ballot is preempted, its next ballot is let in too,
- * unless the floor has risen meanwhile. A risen floor means that a wrong clock has written the key
- * again, and the answer to this request may have been dropped.
+ * Only a fresh request (see `isFresh`) is admitted. If its ballot is preempted, its next ballot is
+ * admitted too, unless the floor has risen meanwhile. A risen floor means that a wrong clock has
+ * written the key again, and this request's result may have been evicted.
  */
 function admitBelowFloor(
   { id, isFresh = false, mayBeStored = false, previousFloor }: LinearRequest,
@@ -323,7 +352,7 @@ function admitBelowFloor(
   const maxDriftMs = reachMs - nowMs;
   const ahead = floorAheadOf(table, nowMs, maxDriftMs);
   if (ahead === undefined || !isFresh) return undefined;
-  // A node whose clock is ahead may have dropped older requests for their age.
+  // A node whose clock is ahead may have evicted a request this old because of its age.
   if (id.wallMs < nowMs + 2 * maxDriftMs - MAX_RETRY_AGE_MS) return undefined;
   // Clients may have read this plain write, and then the value that replaced it. If it were
   // applied now, they would see the old value return.
@@ -336,9 +365,9 @@ function isAt(version: Version, other: Version | undefined): boolean {
 }
 
 /**
- * The deduplication table with which a round starts. If it finds a plain write or nothing, the
- * floor is the version of what it finds. The plain write is listed too: it may have a round of its
- * own in flight, which must not apply it again after later changes.
+ * Returns the deduplication table with which a round starts. If the round finds a plain write or
+ * nothing, the floor is the version of that write, or the horizon. The plain write is listed too:
+ * it may have a round of its own in flight, which must not apply it again after later changes.
  */
 export function dedupTableOf(held: RecordFields | undefined, horizon: Version): Uint8Array {
   if (held?.dedupTable !== undefined) return held.dedupTable;
@@ -349,7 +378,7 @@ export function dedupTableOf(held: RecordFields | undefined, horizon: Version): 
   );
 }
 
-/** Whether the coordinator of this ballot also proposed the present record. */
+/** Whether the coordinator of this ballot also proposed the stored record. */
 function isSameCoordinator(held: RecordFields | undefined, ballot: Version): boolean {
   return (
     held?.dedupTable !== undefined &&
@@ -358,7 +387,7 @@ function isSameCoordinator(held: RecordFields | undefined, ballot: Version): boo
   );
 }
 
-/** The present value. An expired record is a tombstone. */
+/** Returns the record if it holds a value, or undefined if it is a tombstone or has expired. */
 export function presentOf(held: RecordFields | undefined, nowMs: number): RecordFields | undefined {
   if (held === undefined || held.tombstone) return undefined;
   return held.expiresAtMs !== undefined && held.expiresAtMs <= nowMs ? undefined : held;
@@ -368,6 +397,7 @@ function changedOf(held: RecordFields | undefined): Version | undefined {
   return held?.changed ?? held?.version;
 }
 
+/** Whether the key's current value and the version of its last change satisfy a compare-and-set. */
 export function meets(
   present: RecordFields | undefined,
   changed: Version | undefined,

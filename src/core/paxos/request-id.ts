@@ -1,3 +1,7 @@
+// The text form of a request id. A user gets it with the error of a LINEARIZABLE write or
+// transaction whose outcome is unknown, and passes it to `kv.outcome` to find out whether it took
+// effect.
+
 import { latin1Of } from '../bytes.js';
 import { formatVersion, parseVersion, type Version } from '../records/version.js';
 
@@ -15,8 +19,8 @@ const PLAIN = /^[A-Za-z0-9._~:/-]*$/;
 const OTHER = /[^A-Za-z0-9._~:/-]/gs;
 
 /**
- * The id as people see, copy and type it: `01a204b392e8-0000-0424f10091728777@user/42`. It has the
- * stamp and the whole key, with other bytes escaped as `%20`. A shell takes it as one word.
+ * Formats an id for people to copy and type, such as `01a204b392e8-0000-0424f10091728777@user/42`.
+ * It consists of the version and the percent-encoded key, so a shell treats it as one word.
  */
 export function formatRequestId({ key, version, isCommit = false }: RequestId): string {
   const text = latin1Of(key);

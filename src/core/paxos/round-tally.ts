@@ -1,3 +1,7 @@
+// Vote counting for the two phases of a CASPaxos round, which a coordinator runs for a LINEARIZABLE
+// request. A `slot` is a replica's index in the key's preference list, and `Slots` is a bit set of
+// them.
+
 import { invariant } from '../invariant.js';
 import { WriteTally } from '../quorums/write-tally.js';
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../records/horizon.js';
@@ -5,41 +9,39 @@ import { compareRecords } from '../records/record.js';
 import { countSlots, hasSlot, slotBit, type Slots } from '../quorums/slots.js';
 import { compareBytesAt, VERSION_BYTES } from '../records/version.js';
 
-/*
- * A CASPaxos round (Rystsov, arXiv 1802.07000) runs on the replicas of one key at one ballot. Only
- * one coordinator uses that ballot, and only for one record.
- *
- * 1. Prepare. A majority promises to accept nothing below the ballot, and says what it holds.
- * 2. Change. The coordinator takes the newest record of these answers and makes a new one of it
- *    (core/paxos/linear-decision.ts). The version of the new record is the ballot.
- * 3. Accept. Once a majority has stored the new record, it is *chosen*, and the result is
- *    answered.
- *
- * Why a chosen record is never lost: a majority accepted it, and a majority promises each later
- * ballot, so at least one replica did both. It accepted the record before it promised the later
- * ballot, so its promise reports that record or a newer one. By induction, each round builds on
- * the record chosen last.
- *
- * A plain write is an accept at its own stamp, without a prepare. It may skip that, because it
- * expects nothing of the old value. If a majority accepted it, every later prepare finds it. If
- * only a minority did, a round may find it, and it takes effect; or a round does not, and a newer
- * record replaces it.
- *
- * A replica can lose its promises with its disk. It could then accept a lower ballot that it had
- * promised to refuse. So a rebuild copies promises along with records. It copies from enough
- * replicas that at least one of them was counted together with the lost promise
- * (core/cluster/replica-groups.ts shows why). If the rebuilt replica holds only a copy of a record
- * below such a promise, it has not accepted that record, and does not vote with it
- * (replica/paxos/promised-ballots.ts).
- */
+// A CASPaxos round (Rystsov, arXiv 1802.07000) runs on the replicas of one key at one ballot. Only
+// one coordinator uses that ballot, and only for one record.
+//
+// 1. Prepare. A majority promises to accept nothing below the ballot, and reports what it holds.
+// 2. Change. The coordinator derives a new record from the newest one in these responses
+//    (core/paxos/linear-decision.ts). The version of the new record is the ballot.
+// 3. Accept. Once a majority has stored the new record, it is *chosen*, and the result is returned.
+//
+// A chosen record is never lost: a majority accepted it, and a majority promises each later ballot,
+// so at least one replica did both. It accepted the record before it promised the later ballot, so
+// its promise reports that record or a newer one. By induction, each round builds on the record
+// that was chosen last.
+//
+// A plain write (one at any other consistency level) is an accept at its own version. It may skip
+// the prepare, because it does not depend on the old value. If a majority accepted it, every later
+// prepare finds it. If only a minority did, either a round finds it and it takes effect, or a round
+// does not and a newer record replaces it.
+//
+// A replica can lose its promises with its disk. It could then accept a lower ballot that it had
+// promised to reject. So a rebuild copies promises along with records. It copies from enough
+// replicas that at least one of them was counted together with the lost promise
+// (core/cluster/replica-groups.ts shows why). If the rebuilt replica holds only a copy of a record
+// below such a promise, it has not accepted that record, and does not vote with it
+// (replica/paxos/promised-ballots.ts).
 
-/** Counts the answers to a prepare. It does no I/O. Each slot answers once. */
+/** Counts the responses to a prepare. It does no I/O. Each slot responds at most once. */
 export class PrepareTally {
   #awaited: Slots = 0;
   #promised: Slots = 0;
   /** The records of the slots that have promised. */
   readonly #records: (Uint8Array | undefined)[] = [];
   readonly #horizons: Uint8Array[] = [];
+  /** The highest version that caused a replica to reject the ballot, if any. */
   preemptedBy: Uint8Array | undefined;
 
   constructor(readonly needed: number) {}
@@ -56,13 +58,19 @@ export class PrepareTally {
     this.#horizons[slot] = horizon;
   }
 
-  /** The replica has promised, or holds, the version `by`. The next ballot must be above it. */
+  /**
+   * Records that the replica has promised or stored the higher version `by`. The next ballot must
+   * be above it.
+   */
   preempted(slot: number, by: Uint8Array): void {
     this.lost(slot);
     this.preemptedBy = higher(this.preemptedBy, by);
   }
 
-  /** The replica does not promise for some other reason, or its promise no longer counts. */
+  /**
+   * Records that the replica failed to promise for another reason, or that its promise no longer
+   * counts.
+   */
   lost(slot: number): void {
     this.#awaited &= ~slotBit(slot);
     this.#promised &= ~slotBit(slot);
@@ -78,12 +86,15 @@ export class PrepareTally {
     return countSlots(this.#promised);
   }
 
-  /** How many replicas have been asked and have not answered. */
+  /** The number of replicas that were sent the prepare and have not responded. */
   get pending(): number {
     return countSlots(this.#awaited);
   }
 
-  /** The highest horizon that these replicas have committed. It is the version of absence. */
+  /**
+   * The highest tombstone GC horizon among the replicas that have promised. An absent key has this
+   * version.
+   */
   get horizon(): Uint8Array {
     let highest: Uint8Array = NO_HORIZON;
     this.#eachPromised((slot) => {
@@ -94,8 +105,9 @@ export class PrepareTally {
   }
 
   /**
-   * The newest record that any of these replicas holds. At or below the highest horizon, only
-   * replicas that have committed that horizon count, as for reads (core/quorums/read-tally.ts).
+   * The newest record among the replicas that have promised. A record at or below the highest
+   * horizon counts only if its replica has committed that horizon, as for reads
+   * (core/quorums/read-tally.ts).
    */
   get record(): Uint8Array | undefined {
     const { horizon } = this;
@@ -123,13 +135,16 @@ export class PrepareTally {
 }
 
 /**
- * Counts the answers to an accept, like those to a plain write. With the verdict `met` the record
- * is chosen. After `missed`, a later round may still find the record and choose it.
+ * Counts the responses to an accept, like those to a plain write. The verdict `met` means that the
+ * record is chosen. After `missed`, a later round may still find the record and choose it.
  */
 export class AcceptTally extends WriteTally {
   preemptedBy: Uint8Array | undefined;
 
-  /** The replica has promised, or holds, the higher version `by`. It never stores the record. */
+  /**
+   * Records that the replica has promised or stored the higher version `by`, so it will never store
+   * the record.
+   */
   preempted(slot: number, by: Uint8Array): void {
     this.refused(slot);
     this.preemptedBy = higher(this.preemptedBy, by);

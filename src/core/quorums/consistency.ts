@@ -32,9 +32,9 @@ export function majority(replicas: number): number {
 }
 
 /**
- * How many of `replicas` must answer. For a local level, `replicas` is their number in the zone.
- * The result may be higher than `replicas`, as for THREE with two replicas. Then the request is
- * refused before anything is sent.
+ * Returns how many of `replicas` must respond. For a local level, `replicas` is their number in the
+ * zone. The result may exceed `replicas`, as for THREE with two replicas. The request is then
+ * rejected before anything is sent.
  */
 export function neededReplicas(level: Consistency, replicas: number): number {
   switch (level) {

@@ -1,21 +1,27 @@
+// The state machine of a quorum read, including read repair, which the coordinator drives for each
+// read. One replica is asked for the full record, and the others only for its header (digest, flags
+// and version). A `slot` is a replica's index in the key's preference list, and `Slots` is a bit
+// set of them.
+
 import { invariant } from '../invariant.js';
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../records/horizon.js';
 import { compareRecords, isTombstone, VERSION_AT } from '../records/record.js';
 import { countSlots, hasSlot, slotBit, type Slots } from './slots.js';
 import { compareBytesAt, VERSION_BYTES } from '../records/version.js';
 
+/** What the coordinator must do next. */
 export type ReadStep =
-  /** Do nothing until another answer arrives. */
+  /** Do nothing until another response arrives. */
   | { readonly kind: 'wait' }
   /** Ask this replica for its record or its header, then call `next` again. */
   | { readonly kind: 'ask'; readonly slot: number; readonly part: 'record' | 'header' }
   /** Send `tally.record` to this replica, which lacks it, then call `next` again. */
   | { readonly kind: 'repair'; readonly slot: number }
-  /** Answer with `tally.record`. Undefined means that the key is absent. */
+  /** Respond with `tally.record`. Undefined means that the key is absent. */
   | { readonly kind: 'answer' }
-  /** Too few replicas answered, or too few could store what was read. */
+  /** Fail, because too few replicas responded, or too few could store what was read. */
   | { readonly kind: 'missed' }
-  /** Every replica that answered holds something older than `minVersion`. */
+  /** Fail, because every replica that responded holds something older than `minVersion`. */
   | { readonly kind: 'stale' }
   /** The replicas differ, and this read may not repair them. */
   | { readonly kind: 'differ' };
@@ -27,42 +33,45 @@ const STALE: ReadStep = { kind: 'stale' };
 const DIFFER: ReadStep = { kind: 'differ' };
 
 /**
- * Decides a read: which replicas to ask, when enough have answered, which to repair, and what to
- * answer. It does no I/O. The caller reports each answer and carries out what {@link next}
- * returns, until that is to wait or to end.
+ * Decides a read: which replicas to query, when enough have responded, which to repair, and what to
+ * return. It does no I/O. The caller reports each response, and carries out the steps that
+ * {@link next} returns until it is told to wait or finish.
  *
  * Two rules make QUORUM reads safe:
  *
- * - The answer is the newest record among those of `needed` replicas. So it is no older than any
+ * - The result is the newest record among those of `needed` replicas. So it is no older than any
  *   write that a majority has acknowledged.
- * - The answer is given only when `needed` replicas have it, or something newer, on disk.
- *   Otherwise a later read could ask a majority without it, and clients would see the value go
- *   back.
+ * - The result is returned only when `needed` replicas have it, or something newer, on disk.
+ *   Otherwise a later read could query a majority without it, and clients would see the value
+ *   revert.
  *
- * A third rule handles tombstone GC horizons (core/records/horizon.ts). Replicas commit a horizon
- * one after another. One that has committed it has dropped the tombstones below it. Another may
- * still hold those tombstones, and records that have expired. So at or below the highest horizon
- * among the answers, only replicas that have committed that horizon count. Absence has that horizon
- * as its version. A tombstone below it equals absence and is not copied back, and what was dropped
- * cannot return.
+ * A third rule handles tombstone GC horizons, the versions up to which tombstones are dropped
+ * (core/records/horizon.ts). Replicas commit a horizon one after another. One that has committed it
+ * has dropped the tombstones below it, while another may still hold those tombstones and expired
+ * records. So at or below the highest horizon among the responses, only replicas that have
+ * committed that horizon count. An absent key has that horizon as its version. A tombstone below it
+ * equals absence and is not copied back, so what was dropped cannot return.
  */
 export class ReadTally {
   /** The record or header that each slot holds; undefined for absence. */
   readonly #headers: (Uint8Array | undefined)[] = [];
-  /** The committed horizon of each slot that answered. Allocated when the first one arrives. */
+  /**
+   * The committed horizon of each slot that responded. Allocated when the first horizon arrives.
+   */
   #horizons: (Uint8Array | undefined)[] | undefined;
-  /** The highest horizon among the slots that answered. */
+  /** The highest horizon among the slots that responded. */
   #horizon: Uint8Array = NO_HORIZON;
   #asked: Slots = 0;
   #askedWhole: Slots = 0;
   #answered: Slots = 0;
   #lost: Slots = 0;
-  /** The slots whose answers are overdue. They still count if they come. */
+  /** The slots whose responses are overdue. They still count if they arrive. */
   #overdue: Slots = 0;
-  /** The slot that was asked again for the whole newest record; -1 when there is none. */
+  /** The slot that was queried again for the full newest record, or -1 if there is none. */
   #fetching = -1;
-  /** True once the answer is chosen. After that the read only stores it on enough replicas. */
+  /** True once the result is chosen. After that, the read only stores it on enough replicas. */
   #chosen = false;
+  /** The slots that have the chosen result, or something newer, on disk. */
   #held: Slots = 0;
   #repairing: Slots = 0;
   #repaired: Slots = 0;
@@ -73,17 +82,17 @@ export class ReadTally {
     readonly needed: number,
     /** The reachable slots that count for the level, best first. There are at least `needed`. */
     readonly order: readonly number[],
-    /** 16 bytes, or empty when there is no minimum. */
+    /** The oldest acceptable version, encoded as 16 bytes, or empty if there is no minimum. */
     readonly minVersion: Uint8Array,
     /**
-     * True for a LINEARIZABLE read, which repairs nothing. It may answer only if `needed` replicas
-     * hold the same record: that record was chosen, and nothing newer had been chosen when the
-     * read began. If they differ, a CASPaxos round must decide.
+     * True for a LINEARIZABLE read, which repairs nothing. It may respond only if `needed` replicas
+     * hold the same record: that record was chosen by Paxos, and nothing newer had been chosen when
+     * the read began. If they differ, a CASPaxos round must decide.
      */
     readonly needsAgreement = false,
   ) {}
 
-  /** The newest whole record received so far. It is the answer, and what repairs send. */
+  /** The newest full record received so far. It is the read's result, and what repairs send. */
   get record(): Uint8Array | undefined {
     return this.#record;
   }
@@ -93,35 +102,37 @@ export class ReadTally {
     return this.#recordHorizon;
   }
 
-  /** The newest record or header among the answers; undefined when no replica holds anything. */
+  /** The newest record or header among the responses, or undefined if no replica holds anything. */
   get newest(): Uint8Array | undefined {
     const slot = this.#newestSlot();
     return slot === -1 ? undefined : this.#headers[slot];
   }
 
-  /** The slots that hold the answer because this read repaired them. */
+  /** The slots that hold the result because this read repaired them. */
   get repaired(): Slots {
     return this.#repaired;
   }
 
-  /** How many replicas have answered. Once the answer is chosen: how many have it on disk. */
+  /**
+   * The number of replicas that have responded or, once the result is chosen, that have it on disk.
+   */
   get answered(): number {
     return countSlots(this.#chosen ? this.#held : this.#answered);
   }
 
-  /** The slots that are to answer a read or repair, and are not overdue. */
+  /** The slots that have a read or repair in flight that is not overdue. */
   get expected(): Slots {
     if (this.#chosen) return this.#repairing & ~this.#overdue;
     const fetching = this.#fetching === -1 ? 0 : slotBit(this.#fetching);
     return (this.#awaited | fetching) & ~this.#overdue;
   }
 
-  /** Whether the answer is chosen, so that only repairs are waited for. */
+  /** Whether the result is chosen, so that the read is waiting only for repairs. */
   get isRepairing(): boolean {
     return this.#chosen;
   }
 
-  /** Whether enough replicas have answered, but none with `minVersion`. */
+  /** Whether enough replicas have responded, but none has reached `minVersion`. */
   get lacksMinVersion(): boolean {
     return !this.#chosen && this.answered >= this.needed && this.#isStale(this.newest);
   }
@@ -130,14 +141,19 @@ export class ReadTally {
     return this.#asked & ~this.#answered & ~this.#lost;
   }
 
-  /** The best `needed` slots are asked: the first for its record, the others for headers. */
+  /**
+   * Marks the best `needed` slots as queried: the first for its record, and the others for headers.
+   * The caller sends those requests.
+   */
   start(): void {
     invariant(this.order.length >= this.needed, 'a read began with too few replicas');
     for (let i = 0; i < this.needed; i++) this.#asked |= slotBit(this.order[i] as number);
     this.#askedWhole = slotBit(this.order[0] as number);
   }
 
-  /** The replica holds a record. `record` is undefined if only the header was asked for. */
+  /**
+   * Notes that the replica holds a record. `record` is undefined if only the header was requested.
+   */
   found(
     slot: number,
     header: Uint8Array,
@@ -163,13 +179,16 @@ export class ReadTally {
     }
   }
 
-  /** The replica holds nothing for the key, and has committed this horizon. */
+  /** Notes that the replica holds nothing for the key, and has committed this horizon. */
   absent(slot: number, horizon: Uint8Array | undefined): void {
     if (this.#chosen) return;
     this.#note(slot, undefined, horizon);
   }
 
-  /** The replica has failed. Its earlier answer no longer counts: its record can't be fetched. */
+  /**
+   * Notes that the replica has failed. Its earlier response no longer counts, because its record
+   * cannot be fetched.
+   */
   lost(slot: number): void {
     this.#lost |= slotBit(slot);
     if (this.#chosen) return;
@@ -178,22 +197,22 @@ export class ReadTally {
     this.#findHorizon();
   }
 
-  /** The replica has stored a repair, or holds something newer. */
+  /** Notes that the replica has stored a repair, or holds something newer. */
   stored(slot: number): void {
     this.#repairing &= ~slotBit(slot);
     this.#repaired |= slotBit(slot);
     this.#held |= slotBit(slot);
   }
 
-  /** The replica could not store a repair. */
+  /** Notes that the replica could not store a repair. */
   refused(slot: number): void {
     this.#repairing &= ~slotBit(slot);
     this.#lost |= slotBit(slot);
   }
 
   /**
-   * The replica has forgotten writes. Its earlier answers and repairs no longer count, and it is
-   * not asked again.
+   * Discards the responses and repairs of a replica that has since lost writes. It is not queried
+   * again.
    */
   discard(slot: number): void {
     this.lost(slot);
@@ -202,7 +221,9 @@ export class ReadTally {
     this.#repaired &= ~slotBit(slot);
   }
 
-  /** The replica may never answer. The next steps do without it as far as they can. */
+  /**
+   * Notes that the replica may never respond. The next steps avoid depending on it where possible.
+   */
   overdue(slot: number): void {
     this.#overdue |= slotBit(slot);
     if (this.#chosen || slot !== this.#fetching) return;
@@ -212,18 +233,23 @@ export class ReadTally {
     this.#findHorizon();
   }
 
-  /** The next step. Call it after every answer, and again after every `ask` and `repair`. */
+  /**
+   * Returns the next step. Call it after every response, and again after every `ask` and `repair`
+   * step.
+   */
   next(): ReadStep {
     if (this.#chosen) return this.#nextRepair();
     const answered = countSlots(this.#answered);
     const awaited = this.#awaited;
     const expected = awaited & ~this.#overdue;
     const lacksWhole = this.#record === undefined && (expected & this.#askedWhole) === 0;
+    // Too few responses so far: wait, or replace a replica that has failed or is overdue.
     if (answered < this.needed) {
       if (answered + countSlots(expected) >= this.needed) return WAIT;
       const isInReach = answered + countSlots(awaited) >= this.needed;
       return this.#askAnother(lacksWhole) ?? (isInReach ? WAIT : MISSED);
     }
+    // Enough replicas have responded. Check the newest version, and fetch its record if necessary.
     const holder = this.#newestSlot();
     const newest = holder === -1 ? undefined : this.#headers[holder];
     if (this.#isStale(newest)) {
@@ -244,7 +270,7 @@ export class ReadTally {
     return this.needsAgreement ? ANSWER : this.#nextRepair();
   }
 
-  /** Whether enough replicas hold exactly the record that is to be answered. */
+  /** Whether enough replicas hold exactly the record that would be returned. */
   #isAgreed(): boolean {
     let holders = 0;
     for (const slot of this.order) {
@@ -264,8 +290,8 @@ export class ReadTally {
   }
 
   /**
-   * Only horizons of answers that count are used. A horizon means nothing without the record that
-   * its replica holds.
+   * Recomputes the highest horizon from the responses that still count. A horizon means nothing
+   * without the record that its replica holds.
    */
   #findHorizon(): void {
     if (this.#horizons === undefined) return;
@@ -284,8 +310,8 @@ export class ReadTally {
   }
 
   /**
-   * Whether the whole newest record has arrived. The replica may have sent a newer one than its
-   * header promised.
+   * Whether the full newest record has arrived. The replica may have sent a newer record than its
+   * header announced.
    */
   #hasWhole(newest: Uint8Array): boolean {
     if (this.#record === undefined || !this.#counts(this.#record, this.#recordHorizon))
@@ -294,8 +320,8 @@ export class ReadTally {
   }
 
   /**
-   * The version of absence is the highest horizon. Without a horizon, absence is older than every
-   * version except zero.
+   * Whether `newest` is older than `minVersion`. An absent key has the highest horizon as its
+   * version. Without a horizon, it is older than every version except zero.
    */
   #isStale(newest: Uint8Array | undefined): boolean {
     const { minVersion } = this;
@@ -318,7 +344,9 @@ export class ReadTally {
     }
   }
 
-  /** Repairs each replica that answered without the chosen record, and another for each failure. */
+  /**
+   * Repairs each replica that responded without the chosen record, and one more for each failure.
+   */
   #nextRepair(): ReadStep {
     const handled = this.#held | this.#repairing | this.#lost;
     const behind = this.#firstOf(this.#answered & ~handled);
@@ -344,7 +372,7 @@ export class ReadTally {
     return { kind: 'ask', slot, part: whole ? 'record' : 'header' };
   }
 
-  /** The best of the given slots; -1 when there is none. */
+  /** Returns the most preferred of the given slots, or -1 if there is none. */
   #firstOf(slots: Slots): number {
     for (const slot of this.order) {
       if (hasSlot(slots, slot)) return slot;
@@ -367,9 +395,9 @@ export class ReadTally {
 }
 
 /**
- * Whether a replica holds what is to be answered. A tombstone at or below the horizon equals
- * absence. An expired record there does not: a coordinator with a slow clock may still see it as
- * alive on replicas that have not committed the horizon.
+ * Whether a replica's header matches the record that would be returned. A tombstone at or below the
+ * horizon equals absence. An expired record there does not: a coordinator with a slow clock may
+ * still see it as live on replicas that have not committed the horizon.
  */
 function isSame(header: Uint8Array | undefined, record: Uint8Array | undefined): boolean {
   if (record === undefined) return header === undefined || isTombstone(header);

@@ -1,3 +1,6 @@
+// The receipt that a coordinator can return with a result or an error. It tells the client how each
+// replica responded to the request.
+
 import type { Version } from '../records/version.js';
 
 /** The result of a request on one replica. */

@@ -1,13 +1,14 @@
 /**
- * A set of replicas of one key. Bit n stands for the replica at index n of the preference list.
- * Every request needs several such sets, and a small integer costs no allocation. At most 31
- * slots.
+ * A set of one key's replicas, as a bit mask. A *slot* is a replica's index in the key's preference
+ * list, and bit n stands for slot n. A coordinator needs several such sets for every request, and a
+ * small integer needs no allocation. A set holds at most 31 slots.
  */
 export type Slots = number;
 
 export const MAX_SLOTS = 31;
 export const NO_SLOTS: Slots = 0;
 
+/** Returns the set of slots 0 to `count - 1`. */
 export function firstSlots(count: number): Slots {
   return 2 ** count - 1;
 }

@@ -1,3 +1,7 @@
+// Counts the replicas' acknowledgements of a write against its consistency level, for the
+// coordinator. A `slot` is a replica's index in the key's preference list, and `Slots` is a bit set
+// of them.
+
 import type { Outcome } from '../errors.js';
 import { countSlots, slotBit, type Slots } from './slots.js';
 
@@ -8,8 +12,8 @@ import { countSlots, slotBit, type Slots } from './slots.js';
 export type Verdict = 'pending' | 'met' | 'missed';
 
 /**
- * Counts the answers of the replicas of a key to a write, and decides what the client is told. It
- * does no I/O. Answers may arrive in any order, at most one from each slot.
+ * Tracks the responses to one write, and decides what the client is told. It does no I/O. Responses
+ * may arrive in any order, at most one from each slot.
  */
 export class WriteTally {
   #pending: Slots = 0;
@@ -23,29 +27,32 @@ export class WriteTally {
     readonly counted: Slots,
   ) {}
 
-  /** The record is on its way to the replica. */
+  /** Notes that the record was sent to the replica. */
   sent(slot: number): void {
     this.#pending |= slotBit(slot);
   }
 
-  /** The record, or a newer one, is on the disk of the replica. */
+  /** Notes that the replica has the record, or a newer one, on disk. */
   stored(slot: number): void {
     this.#pending &= ~slotBit(slot);
     this.#stored |= slotBit(slot);
   }
 
-  /** The replica has not stored the record and never will: it refused, or was not sent it. */
+  /**
+   * Notes that the replica has not stored the record and never will: it refused, or was not sent
+   * it.
+   */
   refused(slot: number): void {
     this.#pending &= ~slotBit(slot);
   }
 
-  /** The replica may have stored the record, or may still store it. */
+  /** Notes that the call failed. The replica may have stored the record, or may still store it. */
   failed(slot: number): void {
     this.#pending &= ~slotBit(slot);
     this.#failed |= slotBit(slot);
   }
 
-  /** The replica has forgotten writes, so its answer no longer counts. */
+  /** Discards the acknowledgement of a replica that has since lost writes. */
   discard(slot: number): void {
     if ((this.#stored & slotBit(slot)) !== 0) this.failed(slot);
     this.#stored &= ~slotBit(slot);
@@ -57,8 +64,8 @@ export class WriteTally {
   }
 
   /**
-   * `met` as soon as enough replicas have the record. `missed` as soon as the pending answers
-   * cannot make it enough.
+   * `met` as soon as enough replicas have the record, and `missed` as soon as the pending responses
+   * can no longer make up the difference.
    */
   get verdict(): Verdict {
     if (this.answered >= this.needed) return 'met';
@@ -76,7 +83,7 @@ export class WriteTally {
     return (this.#pending | this.#stored | this.#failed) === 0 ? 'none' : 'unknown';
   }
 
-  /** Whether all replicas have answered. */
+  /** Whether no response is pending. */
   get complete(): boolean {
     return this.#pending === 0;
   }

@@ -1,3 +1,6 @@
+// The rules for records with a time to live (TTL): when they count as expired, and what replaces
+// them. A record's *head* is its leading bytes, which include its flags, version and expiry time.
+
 import { NO_BYTES } from '../bytes.js';
 import { invalidArgument, type KvError } from '../errors.js';
 import { MAX_TTL_MS } from '../limits.js';
@@ -15,27 +18,28 @@ import { MAX_WALL_MS, type Version } from './version.js';
 /**
  * Whether the record has expired at wall time `nowMs`. Takes a record or a head.
  *
- * From the millisecond of its expiry a record counts as a tombstone with the same version. Nothing
- * is written then, so expiry never overwrites a newer write, and replicas stay equal. The
- * coordinator that answers a read decides by its own clock. An expiry tombstone has expired
- * whatever that clock says.
+ * From the millisecond of its expiry, a record counts as a tombstone with the same version. Nothing
+ * is written at that time, so expiry never overwrites a newer write, and replicas stay equal. The
+ * coordinator of a read decides by its own clock. An expiry tombstone (see below) counts as expired
+ * regardless of that clock.
  */
 export function isExpired(record: Uint8Array, nowMs: number): boolean {
   return hasExpiry(record) && ((expiryOf(record) as number) <= nowMs || isTombstone(record));
 }
 
 /**
- * The *expiry tombstone* of an intact, expired record: the same record without its value. It wins
- * over that record and all older ones, and loses to all newer ones. Every replica computes the same
- * bytes. replica/tombstones/README.md says when it is stored.
+ * Builds the *expiry tombstone* of an intact, expired record: the same record without its value. It
+ * wins over that record and all older ones, and loses to all newer ones. Every replica computes the
+ * same bytes. replica/tombstones/README.md says when it is stored.
  */
 export function expiryTombstoneOf(key: Uint8Array, record: Uint8Array): Uint8Array {
   return encodeRecord(key, { ...(decodeRecord(record) as RecordFields), tombstone: true });
 }
 
 /**
- * The answer to a read of an expired record: a tombstone with its version, as if the key had been
- * deleted at that stamp. Only clients get this. Replicas store and repair the original record.
+ * Builds the response to a read of an expired record: a tombstone with its version, as if the key
+ * had been deleted at that version. Only clients get this. Replicas store and repair the original
+ * record.
  */
 export function expiredAnswer(key: Uint8Array, record: Uint8Array): Uint8Array {
   return encodeRecord(key, {
@@ -47,8 +51,8 @@ export function expiredAnswer(key: Uint8Array, record: Uint8Array): Uint8Array {
 }
 
 /**
- * When a record with this stamp and this time to live expires. It is counted from the stamp, so
- * that a retry sends the same bytes.
+ * Returns the expiry time of a record with this version and TTL. It is counted from the version's
+ * timestamp, so that a retry sends the same bytes.
  */
 export function expiryAfter(version: Version, ttlMs: number): number {
   return version.wallMs + ttlMs;
@@ -60,8 +64,8 @@ export function ttlOf(record: Uint8Array): number {
 }
 
 /**
- * Checks that a record expires between 1 ms and {@link MAX_TTL_MS} after its stamp. Returns
- * undefined if it does.
+ * Returns an error unless the expiry is between 1 ms and {@link MAX_TTL_MS} after the version's
+ * timestamp.
  */
 export function checkExpiry(version: Version, expiresAtMs: number): KvError | undefined {
   const ttlMs = expiresAtMs - version.wallMs;

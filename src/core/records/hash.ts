@@ -1,3 +1,6 @@
+// The two hash functions of the storage format: xxHash32 assigns keys to partitions, and xxHash64
+// computes the digests (checksums) of records.
+
 import { digest64, init64, mem, update64, xxh64 } from '../generated/xxhash.js';
 import { readI32, writeU32 } from './version.js';
 
@@ -29,7 +32,10 @@ export function hash32(bytes: Uint8Array, seed = 0, stripes = hashStripes(bytes,
   return (hash ^ (hash >>> 16)) >>> 0;
 }
 
-/** The first step of {@link hash32}: all whole stripes of 16 bytes. Keys with the same stripes share it. */
+/**
+ * The first step of {@link hash32}, which consumes all complete 16-byte stripes. Keys that differ
+ * only after those can reuse the result.
+ */
 export function hashStripes(bytes: Uint8Array, seed = 0): number {
   if (bytes.length < 16) return (seed + PRIME_5) | 0;
   let a = (seed + PRIME_1 + PRIME_2) | 0;
@@ -53,7 +59,7 @@ function rotateLeft(value: number, bits: number): number {
   return (value << bits) | (value >>> (32 - bits));
 }
 
-/** Reads four bytes, lowest first. */
+/** Reads a little-endian 32-bit word. */
 function readWord(bytes: Uint8Array, at: number): number {
   return (
     (bytes[at] as number) |
@@ -70,11 +76,15 @@ function readWord(bytes: Uint8Array, at: number): number {
  * optimized code that uses a typed array. The process then runs at a fraction of its speed for seconds.
  */
 const memory = new Uint8Array(mem.buffer);
-/** Longer inputs are hashed in pieces of this size. The state of the hash lies behind the piece. */
+/**
+ * Inputs that do not fit in memory are hashed in chunks of this size. The hash state is stored
+ * after the chunk.
+ */
 const PIECE_BYTES = 32 * 1024;
 const STATE_AT = PIECE_BYTES;
 const STATE_BYTES = 88;
 
+/** Holds the latest 64-bit hash. `halves` views it as two 32-bit integers. */
 const word = new BigUint64Array(1);
 const halves = new Int32Array(word.buffer);
 /** The index of the upper half in `halves`, which depends on the byte order of this machine. */
@@ -103,8 +113,8 @@ function hash64InPieces(bytes: Uint8Array, from: number, seed: number): void {
 }
 
 /**
- * Writes the xxHash64 of all bytes from `from` on to offset `at` of `out`: 8 bytes, big-endian.
- * `out` may be `bytes` itself. Like {@link hash32}, this must never change.
+ * Hashes `bytes` from index `from` on with xxHash64, and writes the 8 big-endian bytes to `out` at
+ * `offset`. `out` may be `bytes` itself. Like {@link hash32}, this must never change.
  */
 export function writeHash64(
   bytes: Uint8Array,
@@ -118,7 +128,7 @@ export function writeHash64(
   writeU32(out, at + 4, halves[1 - UPPER] as number);
 }
 
-/** Whether the 8 bytes at offset `at` of `expected` are what {@link writeHash64} would write. */
+/** Whether the 8 bytes at `offset` in `expected` are what {@link writeHash64} would write. */
 export function matchesHash64(
   bytes: Uint8Array,
   from: number,

@@ -1,3 +1,7 @@
+// The state transitions of tombstone garbage collection on one replica of a partition.
+// maintenance/tombstones runs the protocol. A record's *header* is its digest, flags and version,
+// and its *head* also includes its expiry time.
+
 import { NO_BYTES } from '../bytes.js';
 import { expiryOf, hasExpiry, hasIntent, isHead, isTombstone, VERSION_AT } from './record.js';
 import {
@@ -10,17 +14,17 @@ import {
 } from './version.js';
 
 /**
- * Tombstones must be dropped at some time, or they would fill the disk. But if one replica drops a
+ * Tombstones must eventually be dropped, or they would fill the disk. But if one replica drops a
  * tombstone while another still holds the deleted record, anti-entropy copies the record back, and
  * the delete is undone. So the replicas of each partition agree on a *horizon*: a version up to
  * which they drop tombstones together. There are three steps. Each must be on the disk of every
  * replica before the next begins.
  *
- * 1. *Promised*: replicas refuse new writes at or below the horizon. They still accept copies
- *    there, so anti-entropy can make them equal. The promise returns a *mark*, which changes with
- *    every such copy.
- * 2. *Sealed*, after a comparison has found no difference below the horizon: replicas refuse
- *    copies as well. Each checks that its mark is still that of the promise. From now on all
+ * 1. *Promised*: replicas reject new writes at or below the horizon. They still accept copies of
+ *    existing records there, so anti-entropy can make them equal. The promise returns a *mark*, a
+ *    counter that changes with every such copy.
+ * 2. *Sealed*, after a comparison has found no difference below the horizon: replicas reject copies
+ *    as well. Each checks that its mark has not changed since the promise. From now on, all
  *    replicas hold the same records at or below the horizon, or newer ones.
  * 3. *Committed*, once all have sealed it: the horizon hides tombstones, and records that expired
  *    before it, and they are dropped. A key without a record counts as deleted at that version.
@@ -30,8 +34,8 @@ import {
  * client could read it there, and later find it missing on the others.
  *
  * As in any two-phase commit (Gray 1978), a sealed horizon stays undecided while the node that
- * leads this is away. The next leader first has all replicas promise a higher horizon, after which
- * nobody commits the old one any more. If any replica has committed it by then, all commit it.
+ * leads the protocol is down. The next leader first has all replicas promise a higher horizon,
+ * after which none can commit the old one. If any replica has committed it by then, all commit it.
  * Otherwise all release it.
  */
 export interface HorizonState {
@@ -56,7 +60,7 @@ export const NO_HORIZONS: HorizonState = {
   committed: NO_HORIZON,
 };
 
-/** The horizon as a version. If it is committed, this is the version of absence. */
+/** Decodes a horizon. A committed horizon is also the version of every absent key. */
 export function horizonVersion(horizon: Uint8Array): Version {
   return horizon.length === 0 ? ZERO_VERSION : readVersion(horizon, 0);
 }
@@ -77,11 +81,11 @@ export function isAtOrBelow(header: Uint8Array, horizon: Uint8Array): boolean {
 
 /**
  * Whether a committed horizon hides this record. It hides tombstones at or below it, and records
- * there that expired before it. `head` is the record or its head. A header does not say when the
- * record expires, so its record counts as not expired. A record with an intent is never hidden.
+ * there that expired before it. Takes a record or its head. A header lacks the expiry time, so its
+ * record counts as not expired. A record with a transaction's intent is never hidden.
  *
- * An expiry tombstone is hidden together with the value that it has replaced. If it went earlier,
- * a replica that still has the value would copy it back.
+ * An expiry tombstone, which replaces an expired value, is hidden at the same horizon as that
+ * value. If it were dropped earlier, a replica that still has the value would copy it back.
  */
 export function isHidden(head: Uint8Array, horizon: Uint8Array): boolean {
   if (!isAtOrBelow(head, horizon) || hasIntent(head)) return false;
@@ -90,9 +94,9 @@ export function isHidden(head: Uint8Array, horizon: Uint8Array): boolean {
 }
 
 /**
- * Whether to refuse a copy because its version is at or below the seal. It is accepted only if the
- * replica that holds it has committed a horizon as high: that replica has already dropped what the
- * horizon hides.
+ * Whether to reject a copied record because its version is at or below the sealed horizon. Such a
+ * copy is accepted only if its source has committed a horizon at least as high, and has therefore
+ * already dropped what the horizon hides.
  */
 export function refusesCopy(
   state: HorizonState,
@@ -123,8 +127,9 @@ export function sealHorizon(state: HorizonState, horizon: Uint8Array): HorizonSt
 }
 
 /**
- * The state after the commit. Returns the same object if it was already committed, and undefined
- * if that is not allowed.
+ * Returns the state after the commit: the same object if the horizon was already committed, and
+ * undefined if that is not allowed. `promised` is the horizon that the calling leader had the
+ * replicas promise. If a later leader has raised the promise, the call is not allowed.
  */
 export function commitHorizon(
   state: HorizonState,
@@ -163,9 +168,9 @@ export function isUndecided({ sealed, committed }: Omit<HorizonState, 'promised'
 }
 
 /**
- * What to do with a horizon that a replica has sealed. `committed` is what every replica of the
- * partition had committed when it promised a higher horizon. After that promise nobody commits the
- * old one, so the answer is final.
+ * Decides what to do with an undecided sealed horizon. `committed` is what each replica of the
+ * partition had committed when it promised a higher horizon. After that promise no replica commits
+ * the old one, so the result is final.
  */
 export function outcomeOfSealed(
   sealed: Uint8Array,
@@ -175,8 +180,8 @@ export function outcomeOfSealed(
 }
 
 /**
- * The higher horizon of each step. A replica that is rebuilt from others in these states must hold
- * it.
+ * Returns the higher horizon of each step. A replica that is rebuilt from replicas in these two
+ * states must adopt the result.
  */
 export function joinHorizons(a: HorizonState, b: HorizonState): HorizonState {
   return {

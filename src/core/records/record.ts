@@ -1,3 +1,7 @@
+// The binary format of a record, which is what is stored and sent for a key, and the rule for which
+// of two records wins. LINEARIZABLE writes run Paxos *rounds*, which add extra fields to a record.
+// Writes at all other consistency levels are called *plain*.
+
 import { invariant } from '../invariant.js';
 import { NO_BYTES } from '../bytes.js';
 import { hash32, matchesHash64, writeHash64 } from './hash.js';
@@ -45,24 +49,30 @@ import {
 export interface RecordFields {
   readonly version: Version;
   readonly tombstone: boolean;
-  /** Wall time in ms. From then on the record is a tombstone with the same version. */
+  /**
+   * The expiry time in Unix milliseconds. From then on, the record counts as a tombstone with the
+   * same version.
+   */
   readonly expiresAtMs?: number | undefined;
   /**
-   * The version at which the value last changed. Set when a LINEARIZABLE round has since written
-   * the same value again. Absent: `version`.
+   * The version at which the value last changed. It is set if a LINEARIZABLE round has since
+   * written the same value again. Default: `version`.
    */
   readonly changed?: Version | undefined;
   /**
-   * The last LINEARIZABLE requests answered on this key, encoded as in core/paxos/dedup-table.ts.
-   * Absent for a plain write, whose floor is its own version.
+   * The results of the latest LINEARIZABLE requests on this key, for deduplicating retries, encoded
+   * as in core/paxos/dedup-table.ts. A plain write has none, and counts as having evicted all
+   * requests up to its own version.
    */
   readonly dedupTable?: Uint8Array | undefined;
   /**
-   * Whether the next ballots are kept for the coordinator that proposed this record: see
-   * core/paxos/ballot-lease.ts. Absent: false.
+   * Whether the next Paxos ballots are reserved for the coordinator that proposed this record (see
+   * core/paxos/ballot-lease.ts). Default: false.
    */
   readonly leased?: boolean;
-  /** What a transaction wants to do with the key, as in core/transactions/intent.ts. */
+  /**
+   * A transaction's provisional operation on the key, encoded as in core/transactions/intent.ts.
+   */
   readonly intent?: Uint8Array | undefined;
   /** Empty for a tombstone. */
   readonly value: Uint8Array;
@@ -190,11 +200,11 @@ export function decodeRecord(bytes: Uint8Array): RecordFields | undefined {
 }
 
 /**
- * Whether `record` is byte for byte what was encoded for the key. `keyHash` is `hash32(key)`,
- * which every caller has already computed.
+ * Whether `record` is byte for byte what was encoded for the key. `keyHash` is `hash32(key)`, which
+ * every caller has already computed.
  *
- * A record with a flag of a later release fails too. So a replica abstains on it, as on a damaged
- * one. If it counted as absent, a read could miss an acknowledged write.
+ * A record with a flag from a later release fails too, so a replica does not serve it, just as if
+ * it were corrupt. If it counted as absent, a read could miss an acknowledged write.
  */
 export function isIntact(keyHash: number, record: Uint8Array): boolean {
   return (
@@ -235,8 +245,8 @@ export function changedOf(head: Uint8Array): Version {
 }
 
 /**
- * Whether this is a plain write, as a client may send it, without fields that only LINEARIZABLE
- * rounds add. It may still cover an intent (core/transactions/intent.ts).
+ * Whether this is a plain write, as a client may send it, without the fields that only LINEARIZABLE
+ * rounds add. It may still have an intent attached (core/transactions/intent.ts).
  */
 export function isPlainRecord(header: Uint8Array): boolean {
   return ((header[FLAGS_AT] as number) & (CHANGED | DEDUP_TABLE | LEASED)) === 0;
@@ -246,7 +256,7 @@ export function hasIntent(header: Uint8Array): boolean {
   return ((header[FLAGS_AT] as number) & INTENT) !== 0;
 }
 
-/** Whether this is a tombstone that a horizon may drop. One with an intent must stay. */
+/** Whether this is a tombstone that garbage collection may drop. One with an intent must stay. */
 export function isBareTombstone(header: Uint8Array): boolean {
   return ((header[FLAGS_AT] as number) & (TOMBSTONE | INTENT)) === TOMBSTONE;
 }
@@ -292,7 +302,7 @@ export function isHead(bytes: Uint8Array): boolean {
   return bytes.length >= HEADER_BYTES && bytes.length >= headBytes(bytes);
 }
 
-/** How long the head of the record with this header is. */
+/** Returns the length of the head of the record with this header. */
 export function headBytes(header: Uint8Array): number {
   return changedAt(header) + (hasChanged(header) ? VERSION_BYTES : 0);
 }
@@ -307,16 +317,15 @@ function changedAt(header: Uint8Array): number {
 }
 
 /**
- * The merge rule: returns a positive number if `a` wins. Takes records or headers.
+ * The conflict resolution rule: returns a positive number if `a` wins. Takes records or headers.
  *
- * The higher version wins. Two different records with the same version exist only if a tombstone has
- * replaced a value that is gone, or a process was cloned. A tombstone wins such a tie, and after
- * that the greater digest.
+ * The higher version wins. Two different records have the same version only if a tombstone has
+ * replaced a value that is gone, a process was cloned, or an intent was attached to a plain write.
+ * Such a tie goes to a tombstone, then to the record with an intent, and then to the greater
+ * digest.
  *
  * The rule is commutative, associative and idempotent. So replicas that have received the same
  * records hold the same one, in whatever order they arrived.
- *
- * A plain write with the intent that it covers wins over the same write without it.
  */
 export function compareRecords(a: Uint8Array, b: Uint8Array): number {
   return (
@@ -328,10 +337,11 @@ export function compareRecords(a: Uint8Array, b: Uint8Array): number {
 }
 
 /**
- * Whether a replica that kept `held` when it was sent `record` counts as holding `record`.
+ * Whether a replica that was sent `record`, but kept its equal or newer `stored` record, counts as
+ * holding `record`.
  *
- * A newer plain write counts, because no later read finds anything older there. A newer record of
- * a round does not count, because the round may have repeated an older value that it found on
+ * A newer plain write counts, because no later read finds anything older there. A newer record from
+ * a Paxos round does not count, because the round may have repeated an older value that it found on
  * another replica.
  */
 export function countsAs(held: Uint8Array, record: Uint8Array): boolean {

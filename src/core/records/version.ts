@@ -38,7 +38,10 @@ export function higherVersion(a: Version, b: Version): Version {
   return compareVersions(a, b) >= 0 ? a : b;
 }
 
-/** The lowest version above this one. A record with it cannot hide any later write. */
+/**
+ * Returns the lowest version above this one. A record with that version cannot hide any later
+ * write.
+ */
 export function successorOf(version: Version): Version {
   const bytes = encodeVersion(version);
   const at = bytes.findLastIndex((byte) => byte < 0xff);
@@ -46,7 +49,7 @@ export function successorOf(version: Version): Version {
   return readVersion(bytes.fill(0, at + 1), 0);
 }
 
-/** The version `steps` below this one, as a number of 16 bytes. */
+/** Subtracts `steps` from a version, treating its 16 bytes as one big-endian integer. */
 export function versionBelow(version: Version, steps: number): Version {
   const bytes = encodeVersion(version);
   for (let at = VERSION_BYTES - 1, owed = steps; owed > 0 && at >= 0; at--) {

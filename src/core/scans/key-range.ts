@@ -1,4 +1,10 @@
-/** Longer keys are compared natively. For shorter ones, the call would cost more than it saves. */
+// Helpers for ordering keys and for key ranges. A range runs from `gte`, inclusive, to `lt`,
+// exclusive.
+
+/**
+ * Longer keys are compared with `Buffer.compare`. For shorter ones, the native call would cost more
+ * than it saves.
+ */
 export const LONG_KEY_BYTES = 64;
 
 /** Orders keys as the store does: by unsigned bytes, with a prefix before any longer key. */
@@ -45,7 +51,10 @@ export function prefixEnd(prefix: Uint8Array): Uint8Array | undefined {
   return end;
 }
 
-/** The index of the first of the sorted items whose key is not below `key`. */
+/**
+ * Returns the index of the first of the sorted items whose key is at or above `key`, by binary
+ * search.
+ */
 export function firstFrom<T>(items: readonly T[], key: Uint8Array, keyOf: (item: T) => Uint8Array) {
   let [low, high] = [0, items.length];
   while (low < high) {

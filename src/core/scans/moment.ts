@@ -1,23 +1,30 @@
+// Timing rules for cluster-wide snapshots, which backups read. A snapshot is the state of all keys
+// as of one wall-clock millisecond, called its *moment*.
+
 import { changedOf, expiryOf, isExpiryTombstone } from '../records/record.js';
 
-/** A replica lets go of a snapshot that nobody has asked for in this time. */
+/** A replica releases a snapshot that has received no requests for this long. */
 export const SNAPSHOT_IDLE_MS = 60_000;
 
-/** Leaves time for the request to reach the replicas, however little drift is allowed. */
+/** Leaves time for the request to reach the replicas, however little clock drift is allowed. */
 const LEAST_MARGIN_MS = 300;
 
 /**
- * How far the moment of a new snapshot lies ahead, and how long after it a replica closes the
- * snapshot. Two healthy clocks differ by two drifts at most, and a stamp may be one more ahead.
+ * Returns how far in the future a new snapshot's moment is set, which is also how long after the
+ * moment a replica closes the snapshot. Two healthy clocks differ by at most twice `maxDriftMs`,
+ * and a write's timestamp may be another `maxDriftMs` ahead.
  */
 export function momentMarginMs(maxDriftMs: number): number {
   return Math.max(3 * maxDriftMs, LEAST_MARGIN_MS);
 }
 
 /**
- * Whether a record, or its head, was changed after the moment. The ballot does not count, because a
- * later CASPaxos round may only complete an earlier change. An expiry tombstone counts from the
- * expiry, because a snapshot before that needs the value.
+ * Whether a record's value changed after the moment. Takes a record or its leading metadata (its
+ * head).
+ *
+ * This uses the version of the last change rather than the Paxos ballot, because a later round may
+ * only complete an earlier change. A tombstone that replaced an expired value counts as a change at
+ * the expiry time, because an earlier snapshot needs the value.
  */
 export function isAfter(head: Uint8Array, momentMs: number): boolean {
   if (isExpiryTombstone(head) && (expiryOf(head) as number) > momentMs) return true;

@@ -1,2 +1,5 @@
-/** Upper bound on the size of a page. A first record that is larger is sent alone. */
+/**
+ * The maximum size of one page of results, such as a page of a scan. If the first record is larger,
+ * it is sent alone.
+ */
 export const PAGE_BYTES = 1024 * 1024;

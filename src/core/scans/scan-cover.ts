@@ -1,14 +1,18 @@
+// Chooses the nodes that a coordinator queries for a range scan. Keys are partitioned by hash, so a
+// scan must read every partition, from as many replicas as its consistency level requires. For each
+// partition, one node returns full records and the others only headers, for comparison.
+
 import { invariant } from '../invariant.js';
 import { addPartition, emptyPartitionSet, type PartitionSet } from '../cluster/partition-set.js';
 import { compareKeys } from './key-range.js';
 import { PARTITIONS } from '../cluster/placement.js';
 
-/** The part of a scan that one node answers. */
+/** The part of a scan that one node serves. */
 export interface CoverPart {
   /** An index into the member list. */
   readonly member: number;
   readonly partitions: PartitionSet;
-  /** The partitions for which the node returns whole records, and not only headers. */
+  /** The partitions for which the node returns full records rather than headers. */
   readonly whole: PartitionSet;
 }
 
@@ -16,12 +20,12 @@ export interface ScanCover {
   readonly kind: 'cover';
   readonly parts: readonly CoverPart[];
   /**
-   * For each partition, the indexes in `parts` of the nodes that answer for it. The first one
-   * returns whole records.
+   * For each partition, the indexes in `parts` of the nodes that serve it. The first one returns
+   * full records.
    */
   readonly assigned: readonly (readonly number[])[];
   /**
-   * Whether the coordinator itself returns all whole records, and every other node only headers of
+   * Whether the coordinator itself returns all full records, and every other node only headers of
    * the same partitions.
    */
   readonly isMirrored: boolean;
@@ -34,16 +38,17 @@ export interface Uncovered {
 }
 
 /**
- * Chooses few nodes that together hold every partition as often as the level asks.
+ * Chooses a small set of nodes that together hold each partition as many times as the level
+ * requires.
  *
  * This is greedy multi-cover (Dobson 1982): it repeatedly takes the node that holds the most
  * partitions still missing. It needs at most H(256) < 6.2 times the smallest possible number of
  * nodes, and exactly that number if every node holds every partition. The coordinator itself is
  * taken first if it holds anything, because reading from it needs no network.
  *
- * `reachable[p]` are the members that can answer for partition p, and `needed[p]` is how many of
- * them must. `rank` lists all members in the order that decides ties. `self` is the coordinator's
- * own index in the member list, or -1.
+ * `reachable[p]` lists the members that can serve partition p, and `needed[p]` is how many of them
+ * must. `rank` lists all members in the order that breaks ties. `self` is the coordinator's own
+ * index in the member list, or -1.
  */
 export function coverPartitions(
   reachable: readonly (readonly number[])[],
@@ -91,8 +96,8 @@ export function coverPartitions(
     if (best === -1) break;
     take(best);
   }
-  // The merge skips keys of partitions that no node answers for. They would be missing from the
-  // scan without an error.
+  // The merge skips keys in partitions that no node serves. They would silently be missing from the
+  // scan.
   invariant(
     missing.every((count) => count === 0),
     'no node was chosen to scan some of the keys',
@@ -114,7 +119,10 @@ function areMirrors([first, ...others]: readonly CoverPart[]): boolean {
   );
 }
 
-/** Chooses who returns whole records: the coordinator if it can, or else the others evenly. */
+/**
+ * Chooses which node returns each partition's full records: the coordinator if it can, and
+ * otherwise the least loaded. Moves that node to the front of `assigned[partition]`.
+ */
 function chooseProviders(parts: readonly CoverPart[], assigned: number[][], self: number): void {
   const load = parts.map(() => 0);
   for (const [partition, places] of assigned.entries()) {

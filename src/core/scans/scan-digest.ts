@@ -1,3 +1,6 @@
+// Digests of scan pages. As in a Cassandra digest read, a replica can return a digest instead of a
+// page's entries, and the coordinator compares it with the page that it has in full.
+
 import { NO_BYTES } from '../bytes.js';
 import { writeHash64 } from '../records/hash.js';
 import { compareKeys } from './key-range.js';
@@ -12,8 +15,9 @@ export interface DigestedPage {
 }
 
 /**
- * Computes 8 bytes that stand for all records of a page, in order. It hashes their digests, each
- * of which covers key, version and value. Whole records and their heads give the same result.
+ * Computes an 8-byte digest of all records in a page, in order. It hashes each record's own digest,
+ * which is the record's first 8 bytes and covers its key, version and value. So a record and its
+ * header give the same result.
  */
 export class PageDigest {
   #digests = Buffer.allocUnsafe(128 * DIGEST_BYTES);
@@ -39,7 +43,10 @@ export function digestOfRecords(entries: DigestedPage['entries']): Uint8Array {
   return digest.end();
 }
 
-/** Whether each other page has the digest of `page`, the same end, and no unreadable record. */
+/**
+ * Whether all `others` have the digest of `page` and end at the same key, and no page has a corrupt
+ * record.
+ */
 export function areDigestsOf(page: DigestedPage, others: readonly DigestedPage[]): boolean {
   if (page.corrupt.length > 0) return false;
   const digest = digestOfRecords(page.entries);

@@ -1,13 +1,18 @@
+// Merges the pages that several nodes returned for a range scan into one ordered list. For each
+// key, the coordinator learns the newest record and whether the replicas agree on it.
+
 import { hash32 } from '../records/hash.js';
 import { invariant } from '../invariant.js';
 import { compareKeys } from './key-range.js';
 import { partitionOf } from '../cluster/placement.js';
 import { compareRecords, isIntact } from '../records/record.js';
 
-/** What one node answered for its part of a scan (`ReplicaPage` of `io/messages/peer.ts`). */
+/** One node's response for its part of a scan (`ReplicaPage` of `io/messages/peer.ts`). */
 export interface MergePage {
   readonly entries: readonly { readonly key: Uint8Array; readonly record: Uint8Array }[];
+  /** The last key that the node scanned. Undefined if it reached the end of the range. */
   readonly scannedTo?: Uint8Array;
+  /** The keys whose records the node could not read. */
   readonly corrupt: readonly Uint8Array[];
   /** Whether the checksums were already checked in this process. If not, the merge checks them. */
   readonly checked: boolean;
@@ -17,9 +22,9 @@ export interface MergedKey {
   readonly key: Uint8Array;
   /** The newest record or header found; undefined when no node could read the key. */
   readonly newest: Uint8Array | undefined;
-  /** Whether `newest` is the whole record, not only its header. */
+  /** Whether `newest` is the full record rather than only its header. */
   readonly whole: boolean;
-  /** Whether all nodes that answer for the key hold `newest`. If not, it needs a read repair. */
+  /** Whether all nodes that serve the key hold `newest`. If not, the key needs a read repair. */
   readonly agreed: boolean;
   /** Whether a node holds the key but cannot read it, or sent a record whose checksum fails. */
   readonly corrupt: boolean;
@@ -41,8 +46,8 @@ export interface MergedRange {
  * Some nodes get further through the range than others. Beyond the point that the slowest node has
  * reached, a key that it did not return may still exist there. So the result ends at that point.
  *
- * `assigned[p]` lists the pages that answer for partition p, by index. The first of them has whole
- * records. If `wholeRecords` is false, all pages have only headers.
+ * `assigned[p]` lists the indexes of the pages that cover partition p. The first of them has full
+ * records, unless `hasFullRecords` is false, in which case all pages have only headers.
  */
 export function mergePages(
   pages: readonly MergePage[],
@@ -76,7 +81,7 @@ export function mergePages(
     let corrupt = false;
     for (const cursor of cursors) {
       if (cursor.lastRound !== round) continue;
-      // Every cursor at this key moves on, even if its node does not answer for the key.
+      // Every cursor at this key advances, even if its node was not assigned the key's partition.
       const record = cursor.entries[cursor.at++]?.record;
       if (!answering.includes(cursor.place)) continue;
       const isWhole = wholeRecords && cursor.place === answering[0];
@@ -113,7 +118,10 @@ interface Cursor {
     readonly record: Uint8Array | undefined;
   }[];
   at: number;
-  /** The last round of the merge in which this cursor was at the first key. */
+  /**
+   * The last round of the merge in which this cursor was at the next key. Each round merges one
+   * key.
+   */
   lastRound: number;
 }
 
@@ -128,7 +136,10 @@ function cursorsOf(
   return [ofRecords, { ...ofRecords, entries: unread }];
 }
 
-/** Returns the first key of all cursors, and marks the cursors that are at it with the round. */
+/**
+ * Returns the next key in scan order among all cursors, and sets `lastRound` on the cursors that
+ * are at it.
+ */
 function firstKey(
   cursors: readonly Cursor[],
   order: (a: Uint8Array, b: Uint8Array) => number,

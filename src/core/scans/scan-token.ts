@@ -1,8 +1,13 @@
+// The continuation token that a coordinator returns with each page of a scan, and that the client
+// sends back to get the next page.
+
 import { hash32 } from '../records/hash.js';
 import { readU32, writeU16, writeU32 } from '../records/version.js';
 import { compareKeys } from './key-range.js';
 
-/** What a token belongs to. It is refused in any other cluster, range or direction. */
+/**
+ * The scan that a token belongs to. The token is rejected in any other cluster, range or direction.
+ */
 export interface TokenScope {
   readonly clusterId: string;
   readonly gte: Uint8Array;
@@ -16,9 +21,8 @@ const KEY_AT = 9;
 const SECOND_SEED = 0x9e3779b9;
 
 /**
- * The token at the end of a page. It says that the scan has returned everything up to `key`,
- * inclusive. Nodes store nothing for it. So any node can answer the next page, and a token never
- * expires.
+ * Encodes the token for a scan that has returned everything up to and including `key`. Nodes keep
+ * no state for it, so any node can serve the next page, and a token never expires.
  */
 export function encodeScanToken(scope: TokenScope, key: Uint8Array): Uint8Array {
   const token = new Uint8Array(KEY_AT + key.length);
@@ -47,8 +51,8 @@ export function decodeScanToken(scope: TokenScope, token: Uint8Array): Uint8Arra
 }
 
 /**
- * The bytes to hash: scope and key, with the length before each part. Without the lengths, two
- * different scopes could give the same bytes.
+ * Serializes the scope and key for hashing, with each field prefixed by its length. Without the
+ * lengths, two different scopes could give the same bytes.
  */
 function bind(scope: TokenScope, key: Uint8Array): Uint8Array {
   const parts = [Buffer.from(scope.clusterId, 'utf8'), scope.gte, scope.lt, key];

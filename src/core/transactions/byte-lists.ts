@@ -1,9 +1,13 @@
+// Length-prefixed lists of byte strings, from which the encodings of transactions, intents and
+// decisions are built.
+
 import { readU32, writeU32 } from '../records/version.js';
 
 const LENGTH_BYTES = 4;
+/** The size of an encoded time or duration in milliseconds. */
 export const TIME_BYTES = 6;
 
-/** Joins items, each after its length in four bytes. */
+/** Concatenates the items, each prefixed with its length as four bytes. */
 export function joinList(items: readonly Uint8Array[]): Uint8Array {
   const bytes = Buffer.allocUnsafe(
     items.reduce((sum, { length }) => sum + LENGTH_BYTES + length, 0),
@@ -17,7 +21,10 @@ export function joinList(items: readonly Uint8Array[]): Uint8Array {
   return bytes;
 }
 
-/** The items, as views. Empty if the bytes are no list of at most `most` items. */
+/**
+ * Returns the items as views. Returns an empty array if the bytes are malformed or hold more than
+ * `maxItems` items.
+ */
 export function splitList(bytes: Uint8Array, most: number): Uint8Array[] {
   const items: Uint8Array[] = [];
   for (let at = 0; at < bytes.length;) {

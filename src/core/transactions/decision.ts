@@ -1,3 +1,7 @@
+// A transaction's *decision* is the record that states whether it committed or aborted, like
+// CockroachDB's transaction record. It is stored under a reserved key and chosen by Paxos. This
+// file derives that key, and encodes and decodes the record.
+
 import { partitionOf } from '../cluster/placement.js';
 import { recall } from '../paxos/answered-requests.js';
 import { ANSWERED, encodeDedupTable, floorOf, NOT_KNOWN } from '../paxos/dedup-table.js';
@@ -19,24 +23,29 @@ import { MAX_TRANSACTION_KEYS } from './transaction.js';
 
 /** Whether a transaction has taken effect. Once a decision is chosen, its kind never changes. */
 export type Decision =
-  /** `keys` may still lack their new values. The list is empty once the decision is deleted. */
+  /**
+   * The transaction committed. `keys` may still lack their new values. The list is empty once the
+   * decision is deleted.
+   */
   | { readonly kind: 'applied'; readonly version: Version; readonly keys: readonly Uint8Array[] }
-  /** `isLost`: a check has failed. */
+  /** `isLost` means that the transaction aborted because one of its conditions failed. */
   | { readonly kind: 'aborted'; readonly isLost?: boolean }
   /**
-   * A tombstone GC horizon has passed the id. The transaction was applied to all its keys before
-   * that horizon, or it never takes effect.
+   * The tombstone GC horizon has passed the transaction's id, so its decision may have been
+   * dropped. Either it was applied to all its keys before that horizon, or it never takes effect.
    */
   | { readonly kind: 'forgotten'; readonly horizon: Version };
 
 export const ABORTED: Decision = { kind: 'aborted' };
 
-/** Whether this is the tombstone of a commit: all keys have their values, so it lists none. */
+/**
+ * Whether this is a commit's tombstone. All keys have their new values by then, so it lists none.
+ */
 export function isDeleted(decision: Decision): boolean {
   return decision.kind === 'applied' && decision.keys.length === 0;
 }
 
-/** Proposes a decision, unless one is chosen already. */
+/** The step of a Paxos round that proposes a decision, unless one is already chosen. */
 export interface Decide {
   readonly kind: 'decide';
   readonly proposed: Decision;
@@ -52,8 +61,9 @@ const HASH_AT = PREFIX.length + VERSION_BYTES;
 const NUMBER_AT = HASH_AT + 4;
 
 /**
- * The key of a decision: the prefix, the id, the hash of the first key, and the lowest number that
- * puts it into the partition of that key. So a decision needs no replicas that the keys do not.
+ * Builds the key of a decision: the prefix, the transaction id, the hash of the transaction's first
+ * key, and the lowest number that puts the result in that key's partition. So a decision needs no
+ * replicas beyond those of the transaction's keys.
  */
 export function decisionKey(first: Uint8Array, id: Version): Uint8Array {
   const firstHash = hash32(first);
@@ -61,7 +71,8 @@ export function decisionKey(first: Uint8Array, id: Version): Uint8Array {
   key.set(PREFIX);
   writeVersion(id, key, PREFIX.length);
   writeU32(key, HASH_AT, firstHash);
-  // The search takes 256 tries on average. The two stripes before the number are hashed only once.
+  // The search takes 256 tries on average. The two 16-byte stripes before the number are hashed
+  // only once.
   const stripes = hashStripes(key);
   for (let number = 1; partitionOf(hash32(key, 0, stripes)) !== partitionOf(firstHash); number++) {
     writeU32(key, NUMBER_AT, number);
@@ -79,8 +90,9 @@ export function readTransactionId(key: Uint8Array): Version {
 }
 
 /**
- * A decision is stored as the answer to its id in the deduplication table, so that its tombstone
- * still has it. The value lists the keys. Undefined for a record that only a read has stored.
+ * Decodes a decision. It is stored as the result for the transaction's id in the record's
+ * deduplication table, so that its tombstone still has it. The record's value lists the keys.
+ * Returns undefined if there is no decision, as in a record that only a read has stored.
  */
 export function decodeDecision(
   key: Uint8Array,
@@ -96,7 +108,10 @@ export function decodeDecision(
   return { kind: 'applied', version, keys: splitList(fields.value, MAX_TRANSACTION_KEYS) };
 }
 
-/** The record that a round proposes for the key of a decision. */
+/**
+ * Builds the record that a Paxos round proposes for a decision's key. An existing decision is kept,
+ * unless the step deletes it.
+ */
 export function proposeDecision(key: Uint8Array, step: Decide, prepared: Prepared): Uint8Array {
   const { record, ballot } = prepared;
   const { proposed, earlierHorizon } = step;

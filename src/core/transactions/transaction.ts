@@ -1,3 +1,6 @@
+// The contents of a multi-key transaction, with their validation and wire encoding. The SDK encodes
+// a transaction to commit it, and the coordinator decodes it.
+
 import { encodeUint48, NO_BYTES } from '../bytes.js';
 import { invalidArgument, type KvError } from '../errors.js';
 import { checkKey, checkValue, MAX_TTL_MS, type Limits } from '../limits.js';
@@ -9,7 +12,10 @@ import { isReserved } from '../reserved-keys.js';
 import { joinList, splitList, TIME_BYTES } from './byte-lists.js';
 
 export const MAX_TRANSACTION_KEYS = 32;
-/** For all new values together, and again for all expected ones. So a commit fits a frame. */
+/**
+ * The limit on the total size of the new values, and separately of the expected values, so that a
+ * commit fits in one frame.
+ */
 export const MAX_TRANSACTION_BYTES = 1_048_576;
 
 /** An encoded value and its optional expiry. `ttlMs` counts from the id of the transaction. */
@@ -34,7 +40,9 @@ export function asPut(write: PartWrite | undefined): PutWrite | undefined {
 /** What a transaction does with one key. With neither `expect` nor `write`, it reads the key. */
 export interface Part {
   readonly key: Uint8Array;
-  /** As in core/paxos/expectation.ts. Empty: the key is not checked. */
+  /**
+   * The key's condition, encoded as in core/paxos/expectation.ts. Empty if the key is not checked.
+   */
   readonly expect: Uint8Array;
   readonly write: PartWrite | undefined;
 }
@@ -45,9 +53,13 @@ export interface TransactionBody {
   readonly parts: readonly Part[];
 }
 
+/** The kind bytes of an encoded write. */
 const [DELETE, PUT, PUT_FOR, PUT_UNTIL] = [0, 1, 2, 3];
 
-/** One byte for the kind, six for the time, and the value. No write has no bytes. */
+/**
+ * Encodes a write as one byte for its kind, six for the TTL or expiry time, and then the value. An
+ * undefined write is encoded as no bytes.
+ */
 export function encodeWrite(write: PartWrite | undefined): Uint8Array {
   if (write === undefined) return NO_BYTES;
   const { value, ttlMs, expiresAtMs } = asPut(write) ?? {};
@@ -70,8 +82,8 @@ export function decodeWrite(bytes: Uint8Array): PartWrite | undefined {
 }
 
 /**
- * A transaction travels as a record of its first key, whose version is its id. The value is a list:
- * `startedWallMs`, and then key, expectation and write of each part.
+ * Encodes a transaction as a record for its first key, whose version is the transaction's id. The
+ * value is a list: `startedWallMs`, followed by the key, expectation and write of each item.
  */
 export function encodeTransaction(
   id: Version,
@@ -83,7 +95,7 @@ export function encodeTransaction(
   return encodeRecord(parts[0]?.key ?? NO_BYTES, { version: id, tombstone: false, value });
 }
 
-/** Undefined unless the record is an undamaged transaction with this first key. */
+/** Returns undefined unless the record is an intact transaction with this first key. */
 export function decodeTransaction(
   first: Uint8Array,
   record: Uint8Array,
@@ -104,13 +116,16 @@ export function decodeTransaction(
   return { startedWallMs: readWallMs(since, 0), parts };
 }
 
-/** Returns undefined if a transaction or snapshot may have this many keys. */
+/** Returns an error unless a transaction or snapshot may have this many keys. */
 export function checkKeyCount(count: number): KvError | undefined {
   if (count >= 1 && count <= MAX_TRANSACTION_KEYS) return undefined;
   return invalidArgument('keys', `${count} keys in one step, must be 1 to ${MAX_TRANSACTION_KEYS}`);
 }
 
-/** What is wrong with a transaction that is stamped at `wallMs`; undefined if nothing. */
+/**
+ * Validates the items of a transaction whose timestamp is `wallMs`. Returns undefined if they are
+ * valid.
+ */
 export function checkParts(
   parts: readonly Part[],
   wallMs: number,
@@ -134,6 +149,7 @@ export function checkParts(
       return invalidArgument('ttlMs', `must be from 1 to ${MAX_TTL_MS}`);
     }
     written += value.length;
+    // The first byte of an expectation is its kind, which does not count.
     expected += Math.max(expect.length - 1, 0);
   }
   const bytes = Math.max(written, expected);
@@ -141,10 +157,12 @@ export function checkParts(
   return invalidArgument('values', `${bytes} bytes in all, the limit is ${MAX_TRANSACTION_BYTES}`);
 }
 
-/** For each part: the record that failed its check, or that it has read. Otherwise undefined. */
+/** For each item, the record that it read or that failed its check. Otherwise undefined. */
 export type Found = readonly (Uint8Array | undefined)[];
 
-/** What a transaction has found is answered as one record of its first key. */
+/**
+ * Encodes the records that a transaction found for the response, as one record for its first key.
+ */
 export function encodeFound(first: Uint8Array, id: Version, found: Found): Uint8Array {
   const value = joinList(found.map((record) => record ?? NO_BYTES));
   return encodeRecord(first, { version: id, tombstone: false, value });

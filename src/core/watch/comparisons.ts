@@ -1,13 +1,21 @@
+// Tracks completed anti-entropy comparisons on behalf of watches. A watch reads the change buffer
+// (the list of recently changed keys) of one replica, which may have missed writes. Comparisons
+// prove up to what time the watch has seen every write, and where it can resume on another replica.
+
 import type { ReplicaGroup } from '../cluster/replica-groups.js';
 import { majority } from '../quorums/consistency.js';
 import type { BufferPosition } from './resume-token.js';
 
-/** For each other replica. A watch that lags behind needs older ones than the last. */
+/**
+ * The number of comparisons kept for each other replica. A lagging watch needs older ones than the
+ * latest.
+ */
 const KEPT = 64;
 
 /**
- * A pass of anti-entropy that covered all shared partitions and left no difference. It proves that
- * at `ownPosition` this replica had all that the other one had at `beganMs` and at `theirs`.
+ * An anti-entropy pass that covered all shared partitions and left no difference. It proves that at
+ * `ownPosition` in its change buffer, this replica had everything that the other one had at time
+ * `startedAtMs` and at `peerPosition`.
  */
 export interface Comparison {
   /** On the monotonic clock. */
@@ -17,7 +25,10 @@ export interface Comparison {
   readonly ownPosition: number;
 }
 
-/** The comparisons of one epoch, and what they prove for a watch that has reached a position. */
+/**
+ * The comparisons of one epoch (an uninterrupted period) of the change buffer. In all methods,
+ * `reached` is the buffer position that a watch has reached.
+ */
 export class Comparisons {
   readonly #byNode = new Map<string, Comparison[]>();
 
@@ -25,22 +36,27 @@ export class Comparisons {
     this.#byNode.set(nodeId, [...(this.#byNode.get(nodeId) ?? []), comparison].slice(-KEPT));
   }
 
-  /** The member list has changed, so they may not cover what the nodes share now. */
+  /**
+   * Called when the member list changes, because earlier comparisons may not cover the partitions
+   * that the nodes now share.
+   */
   clear(): void {
     this.#byNode.clear();
   }
 
-  /** From where that node can continue the watch. */
+  /** Returns the position in the given node's buffer from which it can resume the watch. */
   positionOf(nodeId: string, reached: number): BufferPosition | undefined {
     return this.#last(nodeId, reached)?.theirs;
   }
 
   /**
-   * Each write that a majority had before this time has an entry before `reached`, or a newer one
-   * has. This replica and N - M compared ones share a member with every majority of M.
+   * Computes the watch's resolved timestamp. Every write that a majority had before that time, or a
+   * newer write to the same key, has a buffer entry before `reached`. With N replicas and a
+   * majority of M, this replica and N - M compared ones overlap every majority.
    *
-   * -Infinity if too few were compared. With one or two replicas this one is in every majority, so
-   * the answer may be `reachedAtMs`: a time at which the buffer had no entry beyond `reached`.
+   * Returns -Infinity if too few replicas were compared. With one or two replicas, this one is in
+   * every majority, so the result may be `reachedAtMs`: a time at which the buffer had no entry
+   * beyond `reached`.
    */
   resolvedMs(groups: readonly ReplicaGroup[], reached: number, reachedAtMs: number): number {
     let resolvedMs = Infinity;

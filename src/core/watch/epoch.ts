@@ -1,3 +1,6 @@
+// The storage of a replica's change buffer: the in-memory list of recently changed keys from which
+// watches are served. A *position* is an entry's sequence number within its epoch.
+
 import { ACCESS_KEY } from '../access/access-record.js';
 import { hasPartition, type PartitionSet } from '../cluster/partition-set.js';
 import { partitionOf } from '../cluster/placement.js';
@@ -5,29 +8,38 @@ import { VERSION_AT } from '../records/record.js';
 import { VERSION_BYTES } from '../records/version.js';
 import { Comparisons } from './comparisons.js';
 
-/** An entry is: partition 1, length of the key 2, version 16, key. */
+/**
+ * An entry consists of the partition (1 byte), the key's length (2), the version (16) and the key.
+ */
 const LENGTH_AT = 1;
 const ENTRY_VERSION_AT = 3;
 const KEY_AT = ENTRY_VERSION_AT + VERSION_BYTES;
-/** The ring remembers at most one entry for this many of its bytes. */
+/** The ring holds at most one entry for this many bytes of its size. */
 const BYTES_PER_SLOT = 56;
 
 /**
- * An unbroken stretch of a change buffer: the keys that changed on one disk, in order. It is a
- * ring of bytes, so adding allocates nothing, and overwrites the oldest entries.
+ * An uninterrupted period of a change buffer: the keys that changed on one replica's disk, in
+ * order. It is a ring buffer of bytes, so adding an entry allocates nothing and overwrites the
+ * oldest entries.
  */
 export class Epoch {
   readonly comparisons = new Comparisons();
   readonly #bytes: Buffer;
-  /** Where the last entries begin, counted over all laps of the ring. */
+  /**
+   * The start offsets of the latest entries. Like `#end`, they keep growing when the ring wraps
+   * around.
+   */
   readonly #starts: Float64Array;
   #end = 0;
   /** How many entries the epoch has received. */
   position = 0;
-  /** The position from which it has the entries of a partition that the node has gained. */
+  /**
+   * For each partition that the node gained during this epoch, the position from which its entries
+   * are complete.
+   */
   readonly #gainedAt = new Map<number, number>();
 
-  /** `bytes` must hold the entry of the longest key. */
+  /** `bytes` is the size of the ring, which must fit the entry of the longest key. */
   constructor(
     readonly id: string,
     bytes: number,
@@ -36,10 +48,14 @@ export class Epoch {
     this.#starts = new Float64Array(Math.ceil(bytes / BYTES_PER_SLOT));
   }
 
-  /** `header` is that of the key's record on disk; undefined if there is none. */
+  /**
+   * Appends a changed key. `header` is that of the key's record on disk, or undefined if there is
+   * none.
+   */
   add(key: Uint8Array, keyHash: number, header: Uint8Array | undefined): void {
     const bytes = this.#bytes;
     const room = bytes.length - (this.#end % bytes.length);
+    // An entry never wraps around. If it does not fit, it starts at the beginning of the ring.
     if (room < KEY_AT + key.length) this.#end += room;
     const at = this.#end % bytes.length;
     this.#starts[this.position++ % this.#starts.length] = this.#end;
@@ -52,7 +68,9 @@ export class Epoch {
     bytes.set(key, at + KEY_AT);
   }
 
-  /** Whether the epoch has all entries from this position on. Only those may be read. */
+  /**
+   * Whether the ring still has all entries from this position on. Only such positions may be read.
+   */
   remembers(position: number): boolean {
     const behind = this.position - position;
     if (behind <= 0) return behind === 0;
@@ -61,10 +79,14 @@ export class Epoch {
     );
   }
 
-  /** The node begins to serve these partitions. What it has copied of them has no entries. */
+  /**
+   * Records that the node starts to serve these partitions. The records that it copied for them
+   * have no entries.
+   */
   gained(partitions: readonly number[]): void {
     if (partitions.length === 0) return;
-    // An entry that watches pass over, so that no earlier token has the new position.
+    // Add an entry for a reserved key, which watches skip, so that no earlier resume token has the
+    // new position.
     this.add(ACCESS_KEY, 0, undefined);
     for (const partition of partitions) this.#gainedAt.set(partition, this.position);
   }
@@ -81,7 +103,7 @@ export class Epoch {
     return this.#bytes[this.#offsetOf(position)] as number;
   }
 
-  /** The key, with one character for each byte. */
+  /** Returns the entry's key as a string with one character for each byte. */
   nameAt(position: number): string {
     const at = this.#offsetOf(position);
     const length = this.#bytes.readUInt16BE(at + LENGTH_AT);

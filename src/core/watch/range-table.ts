@@ -1,11 +1,19 @@
-/** A key as a string with one character for each byte. Such names sort as their keys do. */
+// An index of watched key ranges, with which a node finds the watches that a changed key belongs
+// to.
+
+/**
+ * Converts a key to a string with one character for each byte. Such strings sort like their keys.
+ */
 export function nameOfKey(key: Uint8Array): string {
   // For a short key, making a Buffer costs more than the conversion.
   if (key.length <= 64) return Reflect.apply(String.fromCharCode, undefined, key) as string;
   return Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
 }
 
-/** The keys from `gte` up to `lt`, by {@link nameOfKey}. An empty `lt` is no bound. */
+/**
+ * The keys from `gte` up to `lt`, as converted by {@link toKeyString}. An empty `lt` means no upper
+ * bound.
+ */
 export interface NamedRange {
   readonly gte: string;
   readonly lt: string;
@@ -16,11 +24,11 @@ export function isInRange(name: string, { gte, lt }: NamedRange): boolean {
 }
 
 /**
- * Finds the ranges that hold a key.
+ * Finds the ranges that contain a key.
  *
- * Every page of a watch removes its range and adds it again, so a sorted list would be costly.
- * Ranges are filed under the prefix that all their keys share. A search takes one lookup for each
- * length that these prefixes have.
+ * A watch removes and re-adds its range for every page of changes, so a sorted list would be
+ * costly. Instead, ranges are indexed by the prefix that all their keys share. A search takes one
+ * lookup for each distinct prefix length.
  */
 export class RangeTable<R extends NamedRange> {
   readonly #byLength = new Map<number, Map<string, Set<R>>>();
@@ -45,7 +53,7 @@ export class RangeTable<R extends NamedRange> {
     if (byPrefix?.size === 0) this.#byLength.delete(prefix.length);
   }
 
-  /** `visit` may delete its range. */
+  /** Calls `visit` for each range that contains the key. `visit` may delete its range. */
   forEachWith(name: string, visit: (range: R) => void): void {
     this.some(name, (range) => {
       visit(range);
@@ -53,7 +61,7 @@ export class RangeTable<R extends NamedRange> {
     });
   }
 
-  /** Whether a range that holds the key passes `test`. */
+  /** Whether any range that contains the key passes `test`. */
   some(name: string, test: (range: R) => boolean): boolean {
     for (const [length, byPrefix] of this.#byLength) {
       const ranges = byPrefix.get(name.slice(0, length));
@@ -67,7 +75,7 @@ export class RangeTable<R extends NamedRange> {
 function prefixOf({ gte, lt }: NamedRange): string {
   let length = 0;
   while (length < gte.length && gte[length] === lt[length]) length++;
-  // The keys from `ab` up to `ac` share the `b` too.
+  // The keys from `ab` up to but excluding `ac` all start with `ab`, not just with `a`.
   const isNext = lt.length === length + 1 && lt.charCodeAt(length) === gte.charCodeAt(length) + 1;
   return gte.slice(0, isNext ? length + 1 : length);
 }

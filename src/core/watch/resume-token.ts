@@ -1,3 +1,6 @@
+// The token with which a client resumes a watch, on the same replica or another. It holds positions
+// in the replicas' change buffers, which are their in-memory lists of recently changed keys.
+
 import {
   allPartitions,
   isSubset,
@@ -12,38 +15,45 @@ export const MAX_POSITION = 2 ** 48 - 1;
 
 /** A point in the change buffer of one replica. */
 export interface BufferPosition {
-  /** Names an unbroken stretch of the buffer: {@link EPOCH_BYTES} in hexadecimal. */
+  /** The id of an uninterrupted period of the buffer: {@link EPOCH_BYTES} bytes in hexadecimal. */
   readonly epoch: string;
   /** How many entries the buffer had received in this epoch. */
   readonly position: number;
 }
 
-/** How far a watch has come. What holds for its partitions holds for any part of them. */
+/** The progress of a watch. A cursor is also valid for any subset of its partitions. */
 export interface Cursor {
   readonly partitions: PartitionSet;
-  /** Where each replica can continue without a gap, by {@link nodeHashOf}. Empty at first. */
+  /**
+   * The position from which each replica can continue without a gap, keyed by {@link hashNodeId}.
+   * Initially empty.
+   */
   readonly positions: ReadonlyMap<number, BufferPosition>;
-  /** The initial scan, until it is complete. */
+  /** The progress of the initial scan of existing keys, until it is complete. */
   readonly scan?: InitialScan | undefined;
 }
 
 interface InitialScan {
-  /** The resolved timestamp that its end proves; 0: none. */
+  /**
+   * The resolved timestamp that holds once the scan completes, or 0 for none. All writes that were
+   * acknowledged at QUORUM before that time have then been delivered.
+   */
   readonly provesMs: number;
   /** The scan token of its next page. */
   readonly token: Uint8Array;
 }
 
-/** What a token belongs to. It is refused in any other cluster or range. */
+/** The watch that a token belongs to. The token is rejected in any other cluster or range. */
 export interface WatchScope {
   readonly clusterId: string;
   readonly gte: Uint8Array;
   readonly lt: Uint8Array;
 }
 
-/** Tokens of scans have format 1. */
+/** The first byte of a resume token. Scan tokens use format 1. */
 const FORMAT = 2;
 const BODY_AT = 5;
+// The flags say whether the token includes a partition set, and an initial scan.
 const SOME_PARTITIONS = 1;
 const SCANNING = 2;
 const NUMBER_BYTES = 6;
@@ -54,7 +64,10 @@ export function nodeHashOf(nodeId: string): number {
   return hash32(Buffer.from(nodeId));
 }
 
-/** The position for the next token: a `known` one stays valid until a later one is `proven`. */
+/**
+ * Chooses a replica's position for the next token. The `known` one stays valid until a later one is
+ * `proven`.
+ */
 export function laterPosition(
   known: BufferPosition | undefined,
   proven: BufferPosition | undefined,
@@ -128,6 +141,7 @@ export function decodeResumeToken(scope: WatchScope, token: Uint8Array): Cursor 
   return { partitions, positions, scan: { provesMs, token: body.subarray(at + NUMBER_BYTES) } };
 }
 
+/** Returns the size of a token's body, excluding the scan token. */
 function fixedBytes(flags: number, positions: number): number {
   const partitions = flags & SOME_PARTITIONS ? PARTITION_SET_BYTES : 0;
   return 2 + positions * POSITION_BYTES + partitions + (flags & SCANNING ? NUMBER_BYTES : 0);

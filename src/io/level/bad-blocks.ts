@@ -7,21 +7,31 @@ import { withoutSuffix } from './field-reader.js';
 import * as table from './level-table.js';
 import type { Block, Bounds, Patch } from './level-table.js';
 
-// Recovers what it can from blocks that fail their checksums. A CRC locates a single wrong byte, so
-// such a block is corrected. Wider damage can look like one wrong byte by chance, so a correction
-// counts only if the contents of the block confirm it.
+// Recovers data from blocks of a LevelDB table (SSTable) that fail their checksums. It runs while a
+// damaged store is closed.
+//
+// - `correctTable` fixes blocks that have a single wrong byte, which the CRC can locate. Wider
+//   damage can look like one wrong byte by chance, so a correction is accepted only if the block's
+//   contents confirm it.
+// - `readEntryRuns` parses whatever it can from a block that cannot be corrected.
 
 /** LevelDB ends a block once it has this size, so every entry starts below this offset. */
 const BLOCK_BYTES = 4096;
-/** Every sixteenth entry is a restart point, and an entry takes at least four bytes. */
+/**
+ * A restart point is an entry that stores its full key, so that parsing can start there. Every
+ * sixteenth entry is one, and an entry takes at least four bytes.
+ */
 const MAX_RESTARTS = BLOCK_BYTES / (16 * 4);
-/** Both are tried, because the type of a bad block may be damaged, or overwritten by a mending. */
+/**
+ * Both compression types are tried, because a bad block's type byte may be damaged, or may have
+ * been overwritten by table-repair.ts.
+ */
 const TYPES = [table.PLAIN, table.SNAPPY];
 
 /**
  * Corrects the footer, the index and the data blocks of a table, where each has one wrong byte.
- * Returns whether it has changed the table. Nothing confirms a Bloom filter, so that is left to the
- * mending, which drops it without loss.
+ * Returns whether it changed the table. A corrected Bloom filter could not be confirmed, so bad
+ * filters are left to table-repair.ts, which drops them without losing data.
  */
 export async function correctTable(path: string, isPlausible: EntryCheck): Promise<boolean> {
   const patches: Patch[] = [];
@@ -31,11 +41,12 @@ export async function correctTable(path: string, isPlausible: EntryCheck): Promi
   }
   if (patches.length === 0) return false;
   await table.patchTable(path, patches);
-  // A corrected footer or index can lead to further bad blocks.
+  // A corrected footer or index can reveal further bad blocks.
   await correctTable(path, isPlausible);
   return true;
 }
 
+/** Returns the corrected bytes of a bad block, or undefined if no correction can be confirmed. */
 async function correctBlock(
   file: FileHandle,
   { kind, at, length, bounds }: Block,
@@ -46,6 +57,7 @@ async function correctBlock(
   if (kind === 'footer') return correctFooter(file, at, bytes);
   for (const candidate of correctionsOf(bytes)) {
     try {
+      // Only data blocks have key bounds. Any other block here is the index.
       const isConfirmed = bounds
         ? isOrdered(candidate, bounds) && entriesOf(candidate).every(isPlausible)
         : await isIndexOf(file, candidate);
@@ -58,7 +70,10 @@ async function correctBlock(
   return undefined;
 }
 
-/** The blocks that pass the checksum, and differ from `bytes` in at most one byte and the type. */
+/**
+ * Yields the blocks that pass the checksum and differ from `bytes` in at most one byte and the
+ * type.
+ */
 function* correctionsOf(bytes: Buffer): Generator<Buffer> {
   const crcAt = bytes.length - table.CRC_BYTES;
   for (const type of TYPES) {
@@ -68,7 +83,10 @@ function* correctionsOf(bytes: Buffer): Generator<Buffer> {
   }
 }
 
-/** A footer has no checksum. It is right if the two blocks that it points to pass theirs. */
+/**
+ * Tries every single-byte change of a footer. A footer has no checksum, so a candidate is accepted
+ * if the two blocks that it points to pass theirs.
+ */
 async function correctFooter(
   file: FileHandle,
   footerAt: number,
@@ -87,7 +105,7 @@ async function correctFooter(
   return undefined;
 }
 
-/** Whether the index names a gapless row of sound blocks, each with keys between its bounds. */
+/** Checks that the index lists contiguous, intact blocks whose keys lie within their bounds. */
 async function isIndexOf(file: FileHandle, index: Buffer): Promise<boolean> {
   const blocks = table.blocksIn('index', index);
   let end = 0;
@@ -117,13 +135,15 @@ function withFlipped(bytes: Buffer, at: number, bits: number): Buffer {
 }
 
 /**
- * Parses a data block that cannot be corrected. Damage derails the parser, so it starts again at every
- * offset that may be a restart point. Much of the result is garbage: the caller must check each entry.
+ * Parses runs of adjacent entries from a data block that cannot be corrected. Damage makes the
+ * parser lose its position, so parsing restarts at every offset that may be a restart point. Much
+ * of the result is garbage, and the caller must check each entry.
  */
 export async function readRuns(path: string, bad: Block): Promise<EntryRun[]> {
   const bytes = await withFile(path, 'r', (file) => table.read(file, bad.at, bad.length));
   if (bytes === undefined) return [];
   const stored = bytes.subarray(0, -table.TRAILER_BYTES);
+  // The block may or may not be compressed, so try both. Its last words list the restart points.
   return [stored, table.uncompress(stored).plain].flatMap((plain) => {
     const starts = new Set([0]);
     for (let i = 1; i <= MAX_RESTARTS + 1 && 4 * i <= plain.length; i++)

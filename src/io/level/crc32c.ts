@@ -1,9 +1,12 @@
+// CRC32C, the checksum in LevelDB's tables, write-ahead logs and manifests. The store uses it to
+// verify those files itself, and to locate single-byte errors in them.
+
 /** Castagnoli's polynomial with its bits reversed, as in iSCSI (RFC 3720) and LevelDB. */
 const POLYNOMIAL = 0x82f63b78;
 
 /**
- * Eight tables of 256 entries, to process eight bytes at a time. Table n has the remainder of each
- * byte when n zero bytes follow it.
+ * Eight lookup tables of 256 entries, for processing eight bytes at a time (slicing-by-8). Table n
+ * holds the remainder of each byte value when n zero bytes follow it.
  */
 const TABLES = new Int32Array(8 * 256);
 for (let at = 0; at < TABLES.length; at++) {
@@ -12,7 +15,7 @@ for (let at = 0; at < TABLES.length; at++) {
   TABLES[at] = rest;
 }
 
-/** The remainder of the four bytes of `word`, when this many zero bytes follow them. */
+/** Returns the remainder of the four bytes of `word` when `zeros` zero bytes follow them. */
 function remainderOf(word: number, zeros: number): number {
   return (
     (TABLES[(zeros + 3) * 256 + (word & 0xff)] as number) ^
@@ -22,7 +25,7 @@ function remainderOf(word: number, zeros: number): number {
   );
 }
 
-/** The CRC32C of `bytes` from `start` up to `end`, unsigned. */
+/** Returns the unsigned CRC32C of `bytes` from `start` up to, but excluding, `end`. */
 export function crc32c(bytes: Uint8Array, start = 0, end = bytes.length): number {
   const words = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   let crc = -1;
@@ -35,7 +38,10 @@ export function crc32c(bytes: Uint8Array, start = 0, end = bytes.length): number
   return ~crc >>> 0;
 }
 
-/** LevelDB stores a CRC rotated and shifted, because its data may contain CRCs itself. */
+/**
+ * LevelDB stores a CRC masked (rotated, plus this constant), because the data may itself contain
+ * CRCs.
+ */
 const MASK_DELTA = 0xa282ead8;
 
 export function masked(crc: number): number {
@@ -43,19 +49,22 @@ export function masked(crc: number): number {
 }
 
 /**
- * Each way in which one wrong byte explains why `data` does not have the `stored` (masked) CRC: its
- * place, and its wrong bits. The four bytes of the CRC count as following the data.
+ * Finds every single-byte error that would explain why `data` does not match the `stored` (masked)
+ * CRC. Returns the offset of each such byte, and a mask of its wrong bits. The four bytes of the
+ * CRC have the offsets just after the data.
  *
- * Wider damage passes for one byte by chance: in 4 KiB, once in 4,000 times. Up to 256 MiB, two
- * wrong bits never pass for one.
+ * Wider damage can look like a single-byte error by chance: in 4 KiB, once in 4,000 times. In up to
+ * 256 MiB, two wrong bits never look like one.
  */
 export function wrongBytes(data: Uint8Array, stored: number): [at: number, bits: number][] {
   const found: [number, number][] = [];
   const crc = crc32c(data);
+  // The wrong byte may be in the stored CRC itself.
   for (let i = 0, wrong = masked(crc) ^ stored; i < 4; i++)
     if ((wrong & ~(0xff << (8 * i))) === 0) found.push([data.length + i, wrong >>> (8 * i)]);
   const rotated = (stored - MASK_DELTA) >>> 0;
-  // A CRC is linear. Run backwards, the difference shrinks to the wrong bits where they came in.
+  // A CRC is linear. When the difference between the two CRCs is run backwards, it shrinks to just
+  // the wrong bits at the offset where they entered.
   let rest = crc ^ ((rotated >>> 17) | (rotated << 15));
   for (let at = data.length - 1; at >= 0 && rest !== 0; at--) {
     for (let bit = 0; bit < 8; bit++) rest = rest < 0 ? ((rest ^ POLYNOMIAL) << 1) | 1 : rest << 1;

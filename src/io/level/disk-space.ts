@@ -1,3 +1,6 @@
+// Keeps a LevelDB store from filling its disk. It reserves space for compactions, deletes and
+// repairs, and maintains a ballast file, which can be shrunk to free space in an emergency.
+
 import { randomBytes } from 'node:crypto';
 import { readdir, rm, statfs, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -6,15 +9,24 @@ import { sizeOf, bytesOf, logsAmong, tablesAmong, type NumberedFile } from './le
 import { liveFilesOf } from './level-manifest.js';
 
 const MIB = 1024 * 1024;
-/** The largest compaction writes again the twelve tables of level 0, level 1, and two memtables. */
+/**
+ * The size of the largest compaction, in write buffers. It rewrites the twelve tables of level 0,
+ * level 1, and two memtables.
+ */
 const BUFFERS_IN_A_COMPACTION = 15;
-/** The room for deletes and repairs: this much, and a quarter of a write buffer or a smaller store. */
+/**
+ * The headroom is the space reserved for deletes and repairs. It is this much, plus a quarter of
+ * the write buffer or of the store, whichever is smaller.
+ */
 const LEAST_HEADROOM_BYTES = 2 * MIB;
-/** An opening writes the logs again as tables, and needs this much for its other files. */
+/**
+ * Opening a store rewrites its write-ahead logs as tables, and needs this much more for other
+ * files.
+ */
 const OPENING_BYTES = MIB / 4;
 /**
- * Other programs can fill the disk too. So this file holds the room that an opening and some deletes
- * need. It gives way when the store cannot be opened otherwise.
+ * Other programs can fill the disk too, so this file occupies the space that opening the store and
+ * some deletes need. It is shrunk when the store cannot be opened otherwise.
  */
 const BALLAST_NAME = 'ballast';
 const PROBE_NAME = 'write-probe';
@@ -22,27 +34,32 @@ const PROBE_NAME = 'write-probe';
 export interface SpaceOptions {
   readonly folder: string;
   readonly writeBufferBytes: number;
-  /** The bytes of the tables in use, by their numbers. */
+  /** Returns the size in bytes of each live table, by file number. */
   readonly tables: () => ReadonlyMap<number, number>;
-  /** Called when {@link Space.isFull} has changed. */
+  /** Called when {@link StoreSpace.isFull} changes. */
   readonly onChange: () => void;
 }
 
 /**
- * Tells when the store must stop growing. LevelDB frees space only by writing its data again, and a
- * delete is a write. So a store that has filled its disk can never get smaller.
+ * Decides when the store must stop growing. LevelDB frees space only by rewriting its data, and a
+ * delete is a write, so a store that has filled its disk can never shrink.
  *
  * ```
- * disk = store + one compaction + ballast + headroom for deletes and repairs + room for new data
+ * disk = store + one compaction + ballast + headroom for deletes and repairs + capacity for new
+ * data
  * ```
  */
 export class DiskSpace implements Space {
   reservedBytes = 0;
-  /** The room for new data at the last measurement. Below zero, the headroom is being used. */
+  /**
+   * The capacity for new data at the last measurement. It is negative if headroom is being used.
+   */
   #room = Infinity;
   #headroom = LEAST_HEADROOM_BYTES;
   #wasFull = false;
-  /** Running totals of bytes: all that were admitted, those written, and those measured. */
+  /**
+   * Running totals of the bytes that were admitted, written, and covered by the last measurement.
+   */
   #admitted = 0;
   #written = 0;
   #measured = 0;
@@ -56,6 +73,7 @@ export class DiskSpace implements Space {
   }
 
   admit(bytes: number, kind: 'new' | 'repair' | 'delete'): boolean {
+    // New data must leave the headroom free, repairs may use it, and deletes are always admitted.
     const limit = kind === 'new' ? 0 : kind === 'repair' ? -this.#headroom : -Infinity;
     if (this.#left <= limit) return false;
     this.#admitted += bytes;
@@ -63,24 +81,29 @@ export class DiskSpace implements Space {
     return true;
   }
 
-  /** All that has been admitted is in the files. */
+  /**
+   * Records that all admitted bytes have been written, and measures again if the estimate is stale.
+   */
   wrote(): void {
     this.#written = this.#admitted;
     const unmeasured = this.#written - this.#measured;
     if (unmeasured > Math.min(Math.abs(this.#room) / 4, this.#headroom)) void this.measure();
   }
 
-  /** With `trim`, the ballast shrinks to what is needed now. Never rejects. */
+  /**
+   * Measures the disk and resizes the ballast. With `trim`, the ballast shrinks to the size that is
+   * needed now. Never rejects.
+   */
   measure({ trim = false } = {}): Promise<void> {
     if (this.#isStopped) return Promise.resolve();
     if (trim && this.#measuring) return this.#measuring.then(() => this.measure({ trim }));
     return (this.#measuring ??= this.#measure(trim)
-      // If the disk fails, the next write says so.
+      // If the disk is failing, the next write reports the error.
       .catch(() => {})
       .finally(() => (this.#measuring = undefined)));
   }
 
-  /** If another program has taken the reserve, a compaction needs the room of the ballast. */
+  /** Shrinks the ballast before a compaction, if another program has used up the reserve. */
   async lendBallast(): Promise<void> {
     if (this.#left > -this.#headroom) return;
     const path = join(this.options.folder, BALLAST_NAME);
@@ -92,7 +115,10 @@ export class DiskSpace implements Space {
     await this.#measuring;
   }
 
-  /** Each new byte counts twice, because a compaction may write it again. */
+  /**
+   * The estimated capacity for new data. Each byte admitted since the last measurement counts
+   * twice, because a compaction may rewrite it.
+   */
   get #left(): number {
     return this.#room - 2 * (this.#admitted - this.#measured);
   }
@@ -110,12 +136,13 @@ export class DiskSpace implements Space {
     ]);
     const store = [...live.values()].reduce((sum, bytes) => sum + bytes, logBytes);
     const { compaction, headroom } = reserveFor(store, writeBufferBytes);
-    // What a compaction has written so far comes out of its reserve.
+    // The output that a compaction has already written is deducted from its reserve. The headroom
+    // counts twice: once as free space, and once as the minimum ballast.
     const room = free + ballast - Math.max(compaction - otherBytes, 0) - 2 * headroom;
     [this.#room, this.#headroom, this.#measured] = [room, headroom, written];
     this.reservedBytes = compaction + headroom;
     this.#tell();
-    // The part of the ballast that stands for the logs gives way to the store itself.
+    // The ballast also covers the size of the logs, but gives up that part as the store needs it.
     const most = headroom + Math.max(room, 0);
     const wanted = Math.min(headroom + logBytes, most);
     if (ballast > (trim ? wanted : most)) await truncate(join(folder, BALLAST_NAME), wanted);
@@ -129,7 +156,7 @@ export class DiskSpace implements Space {
   }
 }
 
-/** The bytes that must stay free beside a store of this size. */
+/** Computes how many bytes must stay free for a store of the given size. */
 export function reserveFor(
   storeBytes: number,
   writeBufferBytes: number,
@@ -141,23 +168,23 @@ export function reserveFor(
 }
 
 /**
- * Frees the room that opening the store needs, if that is missing, and says whether it is there. If
- * the store is still open, this counts on what can be freed once it is closed.
+ * Frees the space that opening the store needs, if necessary, and returns whether there is enough.
+ * If the store is still open, the result includes what can be freed once it is closed.
  */
 export async function makeRoom(folder: string, store: 'open' | 'closed'): Promise<boolean> {
   const names = await readdir(folder);
-  // A table also has an index, a filter, and a sequence number for each entry.
+  // A table is larger than its log: it adds an index, a filter, and a sequence number per entry.
   const needed = OPENING_BYTES + 1.25 * (await bytesOf(folder, logsAmong(names)));
   const fits = async () => (await freeBytes(folder)) >= needed && (await canWrite(folder));
   if (await fits()) return true;
-  // Whatever has filled the disk may take what is freed, so part of the ballast stays if it can.
+  // Whatever filled the disk may also take the freed space, so keep as much ballast as possible.
   const ballast = join(folder, BALLAST_NAME);
   for (let bytes = (await sizeOf(ballast)) ?? 0; bytes > 0;) {
     bytes = bytes > OPENING_BYTES ? Math.floor(bytes / 2) : 0;
     await truncate(ballast, bytes);
     if (await fits()) return true;
   }
-  // LevelDB keeps what a failed compaction has written, until it has been opened again.
+  // LevelDB keeps the output of a failed compaction until the store is reopened.
   const dead = tablesBeside((await liveFilesOf(folder)).tables, names);
   if (store === 'open')
     return dead.length > 0 && (await freeBytes(folder)) + (await bytesOf(folder, dead)) >= needed;
@@ -165,7 +192,7 @@ export async function makeRoom(folder: string, store: 'open' | 'closed'): Promis
   return fits();
 }
 
-/** Infinity if the file system does not tell. */
+/** Returns the free bytes on the folder's disk, or Infinity if the file system reports no size. */
 export async function freeBytes(folder: string): Promise<number> {
   const { blocks, bavail, bsize } = await statfs(folder);
   return blocks === 0 ? Infinity : bavail * bsize;
@@ -175,7 +202,7 @@ function tablesBeside(live: { has(number: number): boolean }, names: string[]): 
   return tablesAmong(names).filter(({ number }) => !live.has(number));
 }
 
-/** Quotas and read-only disks are noticed only by writing. */
+/** Writes a probe file, because quotas and read-only disks can be detected only by writing. */
 async function canWrite(folder: string): Promise<boolean> {
   try {
     await writeFile(join(folder, PROBE_NAME), PROBE_NAME, { flush: true });
@@ -186,7 +213,10 @@ async function canWrite(folder: string): Promise<boolean> {
   }
 }
 
-/** The bytes are random, because a file system may compress. */
+/**
+ * Appends up to `bytes` bytes to a file. They are random, because the file system may compress
+ * data.
+ */
 async function grow(path: string, bytes: number): Promise<void> {
   const piece = 256 * 1024;
   if (bytes < piece) return;

@@ -1,4 +1,7 @@
-/** Reads the fields that LevelDB's manifests and tables are made of. Past the end it reads zeros. */
+/**
+ * Decodes the binary fields in LevelDB's manifests and tables, for the code that verifies and
+ * repairs those files. A varint past the end of the data reads as zero.
+ */
 export class FieldReader {
   at = 0;
 
@@ -13,18 +16,23 @@ export class FieldReader {
     return byte < 0x80 ? byte : byte - 0x80 + 0x80 * this.varint();
   }
 
-  /** A view of the next bytes. Without `length`, a varint before them gives it. */
+  /**
+   * Returns a view of the next `length` bytes. By default, the length is read from a varint prefix.
+   */
   bytes(length = this.varint()): Buffer {
     return this.data.subarray(this.at, (this.at += length));
   }
 
-  /** A number of `length` bytes, the lowest first. */
+  /** Reads an unsigned little-endian integer of `length` bytes. */
   number(length: number): number {
     return this.bytes(length).readUIntLE(0, length);
   }
 }
 
-/** In its files, LevelDB appends eight bytes of type and sequence number to each key. */
+/**
+ * Removes the eight bytes of type and sequence number that LevelDB appends to each key in its
+ * files.
+ */
 export function withoutSuffix(key: Buffer): Buffer {
   return key.subarray(0, -8);
 }

@@ -1,3 +1,6 @@
+// An exclusive lock on a data folder. A node takes it before it touches any file of its store, in
+// addition to the lock that LevelDB takes when it opens the store.
+
 import { once } from 'node:events';
 import { constants } from 'node:fs';
 import { mkdir, open, rename, stat, type FileHandle } from 'node:fs/promises';
@@ -9,28 +12,36 @@ import { sizeOf } from './level-files.js';
 import { LevelDB } from './level-database.js';
 import { attempt, storeErrorOf } from './level-error.js';
 
-/** The flag of `open` that locks a file against all other openers: on Windows, and on the BSDs. */
+/** The `open` flag that locks a file exclusively, on Windows and on the BSDs. */
 const O_EXLOCK = process.platform === 'win32' ? 0x1000_0000 : 0x20 | constants.O_NONBLOCK;
+/** The error codes which mean that someone else holds the lock. */
 const IS_TAKEN = new Set(['EADDRINUSE', 'EAGAIN', 'EBUSY']);
-/** Releases of Node.js differ in how they pad a shorter name. */
+/**
+ * Socket names are padded to this length, because Node.js releases pad shorter names differently.
+ */
 const SOCKET_NAME_LENGTH = 107;
 
 export interface FolderLock {
   /**
-   * Earlier releases, and nodes in other containers, hold only LevelDB's lock. Rejects if one of them
-   * has the store open. Call this before its files are changed, and only while it is closed here.
+   * Rejects if another process holds LevelDB's own lock, which is the only one that excludes
+   * earlier releases and nodes in other containers. Call this before changing the store's files,
+   * and only while this process has the store closed.
    */
   check(): Promise<void>;
   release(): Promise<void>;
 }
 
 /**
- * Creates a data folder if it is missing, and takes it for one node. Rejects with a StoreError,
- * whose reason is `locked` if another node has the folder.
+ * Creates a data folder if it is missing, and locks it. Rejects with a StoreError, whose reason is
+ * `locked` if another node is using the folder.
  *
- * LevelDB's own lock is not enough. It belongs to the process, so it does not keep out a second
- * opener there who spells the path otherwise. It is even given up when such an opener fails. And it
- * comes too late for what is done to the files before LevelDB opens them.
+ * LevelDB's own lock is not enough:
+ *
+ * - It belongs to the process, so it does not stop a second open in the same process that spells
+ *   the path differently.
+ * - It is released when a second open in the same process fails.
+ * - It is taken too late to protect the changes that we make to the files before LevelDB opens
+ *   them.
  */
 export async function lockFolder(folder: string): Promise<FolderLock> {
   await attempt(`cannot create ${folder}`, () => createFolder(resolve(folder)));
@@ -50,7 +61,10 @@ export async function lockFolder(folder: string): Promise<FolderLock> {
   }
 }
 
-/** The error that opening would give, if a node has the folder. Changes no data. */
+/**
+ * Returns the `locked` error that opening would throw if a node is using the folder. Changes no
+ * data.
+ */
 export async function lockedError(folder: string): Promise<StoreError | undefined> {
   if ((await sizeOf(join(folder, 'LOCK'))) === undefined) return undefined;
   try {
@@ -62,8 +76,9 @@ export async function lockedError(folder: string): Promise<StoreError | undefine
 }
 
 /**
- * Node.js cannot lock a file on Linux. But an abstract socket has one owner too, and ends with its
- * process or thread. The folder stays open, so that no other can get its inode.
+ * Locks a folder on Linux, where Node.js cannot lock files. It listens on an abstract socket named
+ * after the folder's inode. Like a lock, such a socket has one owner, and is released when its
+ * process or thread ends. The folder is kept open, so that its inode cannot be reused.
  */
 async function lockByInode(folder: string): Promise<Pick<FolderLock, 'release'>> {
   const handle = await open(folder, 'r');
@@ -86,7 +101,7 @@ async function lockByInode(folder: string): Promise<Pick<FolderLock, 'release'>>
 
 async function lockByFile(folder: string): Promise<Pick<FolderLock, 'release'>> {
   const flags = constants.O_RDONLY | constants.O_CREAT | O_EXLOCK;
-  // Some network file systems have no such lock. LevelDB's own is left there.
+  // Some network file systems do not support this lock. There, only LevelDB's own lock applies.
   const handle: FileHandle | undefined = await open(join(folder, 'in-use'), flags).catch(
     (error: NodeJS.ErrnoException) => {
       if (error.code === 'ENOTSUP') return undefined;
@@ -96,23 +111,25 @@ async function lockByFile(folder: string): Promise<Pick<FolderLock, 'release'>> 
   return { release: async () => handle?.close() };
 }
 
+/** Rejects if another process holds LevelDB's own lock. */
 async function checkLevelLock(folder: string): Promise<void> {
   if ((await sizeOf(join(folder, 'LOCK'))) === undefined) return;
-  // LevelDB takes its lock first. Then these options make it fail, with or without a store.
+  // LevelDB takes its lock first. These options then make the open fail, whether or not a store
+  // exists.
   const probe = new LevelDB(folder, { createIfMissing: false, errorIfExists: true });
   const error = storeErrorOf(
     await probe.open().catch((cause: unknown) => cause),
     `cannot open ${folder}`,
   );
-  // The attempt has begun a new text file LOG. Keep that of the last run.
+  // The attempt started a new diagnostic file LOG. Restore the one from the last run.
   await rename(join(folder, 'LOG.old'), join(folder, 'LOG')).catch(() => {});
   if (error.reason === 'locked') throw error;
 }
 
 /**
- * Creates a folder and its parents, and tries each at most twice. The recursive mkdir of Node.js,
+ * Creates a folder and its parents, trying each at most twice. The recursive mkdir of Node.js,
  * which LevelDB's binding uses, never returns if the file system reports a folder as missing but
- * refuses to create it. /proc does that.
+ * refuses to create it, as /proc does.
  */
 async function createFolder(folder: string): Promise<void> {
   try {
@@ -125,13 +142,16 @@ async function createFolder(folder: string): Promise<void> {
   }
 }
 
-/** Whoever has made the folder, its name survives a power failure only if its parent is synced. */
+/**
+ * Creates one folder and syncs its parent, so that it survives a power failure. The sync is needed
+ * even if someone else created the folder.
+ */
 async function createOne(folder: string): Promise<void> {
   try {
     await mkdir(folder);
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error;
   }
-  // The parent may belong to another user, or lie on a disk that is read-only.
+  // The sync may fail, because the parent may belong to another user or be on a read-only disk.
   await syncFolder(dirname(folder)).catch(() => {});
 }

@@ -1,22 +1,35 @@
+// Point reads through iterators, which the store uses instead of LevelDB's `get` once it is large.
+// Each `get` that searches a table in vain counts toward compacting that table, so a heavy read
+// load would keep rewriting the store. Iterators mostly avoid this.
+
 import { withSnapshot } from './level-cursor.js';
 import type { Database } from './level-database.js';
 import { leaveToCollector } from './native-garbage.js';
 
-/** Each key is a job for LevelDB's four threads, and a commit waits behind the jobs before it. */
+/**
+ * Each key is a job for LevelDB's four threads, and a commit waits behind all jobs queued before
+ * it.
+ */
 const KEYS_AT_ONCE = 32;
-/** About what the binding keeps of a closed iterator, besides its bounds and its value. */
+/**
+ * Roughly how much memory the binding retains for a closed iterator, excluding its bounds and
+ * value.
+ */
 const ITERATOR_BYTES = 512;
-/** Passes the bounds on as bytes. The unused key comes back as text, which needs no buffer. */
+/**
+ * A key encoding that passes the bounds through as bytes. The unused result key comes back as text,
+ * which avoids allocating a buffer.
+ */
 const NO_KEYS = { format: 'utf8', encode: same, decode: same } as const;
 
 /**
- * Reads keys without making LevelDB rewrite the store. ../README.md compares this with `get`.
+ * Reads each key with an iterator. ../README.md compares this with `get`.
  *
  * - **The caller must verify each value.** An iterator silently skips a block that it cannot read,
- *   and may then find an older value. It would report the error at the end of its range, but on the
- *   way there it steps over every old version of the key.
- * - **The keys should exist.** From an absent key, an iterator steps over all deletion markers up to
- *   the next live key, whatever its range is.
+ *   and may then find an older value. It would report the error at the end of its range, but
+ *   getting there means stepping over every old version of the key.
+ * - **The keys should exist.** From an absent key, an iterator steps over all deletion markers up
+ *   to the next live key, regardless of its range.
  *
  * Each key has its own iterator, because `seek` reads the disk on the main thread.
  */

@@ -5,26 +5,35 @@ import { fileName, logsAmong, numbered, type NumberedFile } from './level-files.
 import { readLog } from './level-log.js';
 import { liveFilesOf } from './level-manifest.js';
 
-// If LevelDB cannot open or read a log at an opening, it skips the log, deletes it, and reports
-// success. So each log gets a second name, which stays until the log is known to have been replayed.
-// If it was not, the next opening puts the logs back. Replaying a log twice does no harm, as long as
-// all later logs are replayed after it, and nothing was written in between.
+// Protects LevelDB's write-ahead logs while a store is being opened. If LevelDB cannot open or read
+// a log, it skips the log, deletes it, and reports success.
+//
+// To prevent that data loss, each log gets a backup hard link (a `.kept` file), which stays until
+// the log is known to have been replayed. If it was not replayed, the logs are restored from their
+// links before the next open. Replaying a log twice is harmless, as long as all later logs are
+// replayed after it and nothing was written in between.
 
-/** The number of the log, and the last sequence number of the manifest when the log was kept. */
+/**
+ * Matches `LOG-SEQUENCE.kept`: the log's number, and the manifest's last sequence number when the
+ * link was made.
+ */
 const KEPT_NAME = /^\d+-(\d+)\.kept$/;
-/** How a file system says that it has no hard links. */
+/** The error codes with which a file system reports that it does not support hard links. */
 const NO_LINKS = new Set(['EPERM', 'ENOTSUP', 'ENOSYS']);
 
-/** The logs that an opening must replay. */
+/** The logs that LevelDB must replay when it opens the store. */
 export interface PendingLogs {
   readonly logs: readonly NumberedFile[];
-  /** False if the file system cannot give them second names. */
+  /**
+   * Whether the logs have backup links. It is false if the file system does not support hard links.
+   */
   readonly areKept: boolean;
 }
 
 /**
- * Call this before LevelDB opens the store. LevelDB syncs the folder, and so the new names, before it
- * deletes a log.
+ * Creates a backup link for each log, or restores the logs if an earlier open skipped them. Call
+ * this before LevelDB opens the store. LevelDB syncs the folder, and with it the new links, before
+ * it deletes a log.
  */
 export async function keepLogs(folder: string): Promise<PendingLogs> {
   const { firstLog, lastSequence } = await liveFilesOf(folder);
@@ -36,9 +45,10 @@ export async function keepLogs(folder: string): Promise<PendingLogs> {
   );
   const areAllKept = logs.every((log) => kept.some(({ inode }) => inode === log.inode));
   if (areAllKept && logs.length === kept.length) return { logs, areKept: true };
-  // Another opener may have written since, to a log of its own or already to a table.
+  // If links outnumber logs, LevelDB has deleted a log. Restore the logs, unless another program
+  // has since written to the store, either to a log of its own or to a table.
   if (areAllKept && lastSequence <= (await lastSequenceIn(folder, kept))) {
-    // An earlier attempt to put them back may have been interrupted.
+    // Remove the existing logs first, because an earlier restore may have been interrupted.
     for (const { name } of logs) await unlink(join(folder, name));
     const next = Math.max(...numbered(names, /^\d/).map(({ number }) => number), firstLog) + 1;
     const back = kept.map((_, i) => ({ number: next + i, name: fileName(next + i, 'log') }));
@@ -58,8 +68,9 @@ export async function keepLogs(folder: string): Promise<PendingLogs> {
 }
 
 /**
- * Whether the opening that has just ended has read these logs to their ends. Only LevelDB's text
- * file LOG tells, and that may have failed too. So its lines must be there.
+ * Checks whether LevelDB read these logs completely when it just opened the store. The only
+ * evidence is its diagnostic file LOG. Writing that file may have failed too, so the absence of
+ * errors is not enough: the lines about each log must be present.
  */
 export async function wereReplayed(folder: string, { logs }: PendingLogs): Promise<boolean> {
   const text = await readFile(join(folder, 'LOG'), 'latin1').catch(() => '');
@@ -68,7 +79,10 @@ export async function wereReplayed(folder: string, { logs }: PendingLogs): Promi
   return logs.every(isTold) && !/ignoring error.*IO error/i.test(text);
 }
 
-/** Removes the second names, oldest first: an old log must never come back without the later ones. */
+/**
+ * Removes the backup links, oldest first, because a log must never be restored without the later
+ * ones.
+ */
 export async function releaseLogs(folder: string): Promise<void> {
   for (const { name } of numbered(await readdir(folder), KEPT_NAME)) {
     await unlink(join(folder, name));
@@ -77,8 +91,8 @@ export async function releaseLogs(folder: string): Promise<void> {
 }
 
 /**
- * The highest sequence number of the store when these logs were kept. A failed write uses up numbers
- * too, so the manifest may have been ahead of the logs.
+ * Returns the store's highest sequence number at the time when these links were made. A failed
+ * write also consumes sequence numbers, so the manifest may have been ahead of the logs.
  */
 async function lastSequenceIn(folder: string, logs: readonly NumberedFile[]): Promise<number> {
   let last = 0;
@@ -93,7 +107,7 @@ async function lastSequenceIn(folder: string, logs: readonly NumberedFile[]): Pr
   return last;
 }
 
-/** Leaves out empty files. */
+/** Adds each file's inode, and omits empty files. */
 async function withInodes(
   folder: string,
   files: readonly NumberedFile[],

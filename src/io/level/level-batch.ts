@@ -6,12 +6,16 @@ import { storeErrorOf } from './level-error.js';
 import type { LogWatch } from './log-watch.js';
 import type { SnapshotGate } from './snapshot-gate.js';
 
-/** What an entry takes in the write buffer besides its key and value. */
+// Atomic write batches for the LevelDB store. `LevelStore.batch` returns them.
+
+/** The overhead of one entry in LevelDB's write buffer, in addition to its key and value. */
 const ENTRY_BYTES = 32;
-/** A native batch keeps its memory when it is cleared, so larger ones are not used again. */
+/** A native batch retains its memory when it is cleared, so larger batches are not reused. */
 const MAX_SPARE_BYTES = 8 * 1024 * 1024;
 
-/** A chained batch, with the methods that abstract-level specifies for its implementations. */
+/**
+ * A chained batch, with the private methods that abstract-level specifies for its implementations.
+ */
 interface NativeBatch {
   _put(key: Uint8Array, value: Uint8Array): void;
   _del(key: Uint8Array): void;
@@ -21,14 +25,16 @@ interface NativeBatch {
 }
 
 /**
- * Makes the batches of a store. The binding frees the bytes of a batch only when the garbage
- * collector gets to it, which does not know of them. Under load that is hundreds of megabytes. So
- * one native batch is used again and again. Its public `write` would close it.
+ * Creates and writes a store's batches. The native binding frees a batch's memory only on garbage
+ * collection, and V8 is unaware of that memory, so hundreds of megabytes can pile up under load.
+ * This class therefore reuses one native batch. It calls the private `_write`, because the public
+ * `write` would close the batch.
  */
 export class LevelBatches {
+  /** A cleared native batch that is ready for reuse. */
   #spare: NativeBatch | undefined;
 
-  /** `onWritten` is told how much of the write buffer a batch has taken. */
+  /** `onWritten` is called after each batch, with the bytes that it takes in the write buffer. */
   constructor(
     private readonly database: Database,
     private readonly gate: SnapshotGate,
@@ -64,7 +70,7 @@ export class LevelBatches {
     else void native.close();
   }
 
-  /** The binding does not check this, and would crash. */
+  /** The native binding would crash on a closed database, because it does not check this itself. */
   #checkOpen(): void {
     if (this.database.status !== 'open') throw new StoreError('failed', 'the store is closed');
   }
@@ -73,7 +79,9 @@ export class LevelBatches {
 class LevelBatch implements StoreBatch {
   length = 0;
   #bytes = 0;
-  /** Undefined once the batch is committed or discarded: another one may have it by then. */
+  /**
+   * Undefined once this batch is committed or discarded, because another batch may then reuse it.
+   */
   #native: NativeBatch | undefined;
 
   constructor(

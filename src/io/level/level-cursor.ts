@@ -1,3 +1,6 @@
+// Range scans and point-in-time views of the LevelDB store, built on the iterators of the native
+// binding (classic-level).
+
 import { isUtf8 } from 'node:buffer';
 import { NO_BYTES } from '../../core/bytes.js';
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
@@ -7,21 +10,24 @@ import { storeErrorOf } from './level-error.js';
 import { FIRST_KEY, LAST_KEY } from './level-parts.js';
 import { leaveToCollector } from './native-garbage.js';
 
-/** How many bytes a cursor reads ahead at once, however many entries are asked for. */
+/** The maximum number of bytes that a cursor reads at once, however many entries are requested. */
 const CURSOR_READ_BYTES = 256 * 1024;
-/** The binding reserves this much for each entry that is asked for, whether it exists or not. */
+/** The binding allocates a slot of this size for each requested entry, whether or not it exists. */
 const SLOT_BYTES = 64;
-/** Most ranges are short. So reads begin with at most this many entries, and then double. */
+/**
+ * Most ranges are short, so the first read requests at most this many entries. The limit then
+ * doubles.
+ */
 const FIRST_ENTRIES = 128;
 /**
- * The binding keeps the last read until a garbage collection. If that read is larger than this,
- * `close` frees it by reading once more.
+ * The binding retains the data of the last read until a garbage collection. If that data is larger
+ * than this, `close` frees it by reading once more.
  */
 const MAX_LEFT_BYTES = 8 * 1024;
 
 const SHORT_KEY_BYTES = 64;
 
-/** What a decoded text has in place of bytes that are not UTF-8. */
+/** The character that replaces invalid UTF-8 in decoded text. */
 const REPLACEMENT = '\ufffd';
 
 type LevelIterator = ReturnType<typeof iterate>;
@@ -29,24 +35,31 @@ type LevelIterator = ReturnType<typeof iterate>;
 type GivenEntry = [key: Uint8Array | string, value: Uint8Array | string | undefined];
 
 /**
- * Iterates over the database as it was when the cursor was made.
+ * Iterates over the database as it was when the cursor was created.
  *
  * Reading keys as bytes is slow: the binding allocates a buffer for each, which takes as long as
- * the rest of the entry. So keys are read as text and encoded here. Text cannot represent keys
- * that are not UTF-8. They show the replacement character, and from the first such key on, the
- * cursor uses a second iterator that reads bytes. If both must show one snapshot, that one is opened
- * in advance.
+ * reading the rest of the entry. Keys are therefore read as text and encoded here. A key that is
+ * not valid UTF-8 comes back with a replacement character, and from the first such key on, the
+ * cursor uses a second iterator that reads bytes. If both iterators must see the same snapshot, the
+ * second one is opened in advance.
  */
 export class LevelCursor implements StoreCursor {
   readonly #range: StoreRange;
   readonly #database: Database;
+  /** The second iterator, if it was opened in advance. */
   readonly #ofBytes: LevelIterator | undefined;
   #iterator: LevelIterator;
   /** The last key that was returned. */
   #last: Uint8Array | undefined;
-  /** Whether LevelDB has reported any read errors so far. True before the first read. */
+  /**
+   * Whether LevelDB has had the chance to report errors for all reads so far. See
+   * `checkReadErrors`.
+   */
   #isChecked = true;
-  /** What the binding keeps: slots for the longest read, and the bytes of the last one. */
+  /**
+   * The memory that the binding retains: the slots of the longest read, and the bytes of the last
+   * one.
+   */
   #slots = 0;
   #lastBytes = 0;
 
@@ -67,7 +80,8 @@ export class LevelCursor implements StoreCursor {
       const asked = Math.min(count, Math.max(2 * this.#slots, FIRST_ENTRIES));
       const entries: GivenEntry[] = await this.#iterator.nextv(asked);
       this.#isChecked = entries.length === 0;
-      // After the end the binding is not called, and keeps the last read.
+      // Past the end of the range, the binding is not called, so it still retains the previous
+      // read.
       if (entries.length > 0 || this.#slots === 0) {
         this.#slots = Math.max(this.#slots, asked);
         this.#lastBytes = bytesOf(entries);
@@ -88,7 +102,7 @@ export class LevelCursor implements StoreCursor {
   }
 
   async close(): Promise<void> {
-    // The read that reports errors also frees the bytes of the last one.
+    // The extra read that checks for errors also frees the data of the previous read.
     const readsAgain = !this.#isChecked || this.#lastBytes > MAX_LEFT_BYTES;
     try {
       if (readsAgain) await reportErrors(this.#iterator, this.#range.lt);
@@ -103,6 +117,7 @@ export class LevelCursor implements StoreCursor {
     }
   }
 
+  /** Switches to an iterator that reads keys as bytes, positioned after the last returned key. */
   async #continueAsBytes(): Promise<void> {
     await reportErrors(this.#iterator, this.#range.lt);
     await this.#iterator.close();
@@ -121,8 +136,9 @@ export class LevelCursor implements StoreCursor {
 }
 
 /**
- * The database as it was when the view was made: one iterator, which the cursors of the view move
- * in turn. Once it has passed a damaged block, all further reads fail.
+ * A view of the database as it was when the view was created. All of its cursors share one
+ * iterator, so their reads run one at a time. Once that iterator has passed a damaged block, all
+ * further reads fail.
  */
 export class LevelView implements StoreView {
   readonly #iterator: LevelIterator;
@@ -163,13 +179,15 @@ export class LevelView implements StoreView {
 type Snapshot = ReturnType<Database['snapshot']>;
 
 /**
- * Lends `make` a snapshot to make iterators with, and releases it before returning, because an open
- * one leads to stale reads (snapshot-gate.ts). The iterators no longer need it: each keeps the
- * sequence number, and pins the memtables and tables that it reads.
+ * Calls `create` with a snapshot from which to create iterators. The snapshot is released before
+ * this returns, because an open snapshot can cause stale reads (see snapshot-gate.ts). The
+ * iterators do not need it afterwards: each keeps the sequence number, and pins the memtables and
+ * tables that it reads.
  */
 export function withSnapshot<T>(database: Database, make: (snapshot: Snapshot) => T): T {
   const snapshot = database.snapshot();
-  // With these, abstract-level would refuse every step of an iterator whose snapshot is closed.
+  // Disable reference counting, or abstract-level would reject every step of an iterator whose
+  // snapshot is closed.
   snapshot.ref = snapshot.unref = () => {};
   try {
     return make(snapshot);
@@ -178,7 +196,7 @@ export function withSnapshot<T>(database: Database, make: (snapshot: Snapshot) =
   }
 }
 
-/** The part of the range that a cursor has yet to read, after it has returned `last`. */
+/** Returns the part of the range that a cursor has yet to read after it has returned `last`. */
 function rangeAfter(range: StoreRange, last: Uint8Array | undefined): StoreRange {
   if (last === undefined) return range;
   return range.reverse === true ? { ...range, lt: last } : { ...range, gte: keyAfter(last) };
@@ -204,23 +222,26 @@ function iterate(
     values,
     highWaterMarkBytes: CURSOR_READ_BYTES,
     keyEncoding,
-    // Without values the entries have empty ones. An empty text needs no buffer.
+    // If values are not requested, they come back empty. Empty text needs no buffer.
     valueEncoding: values ? 'view' : 'utf8',
     snapshot,
   });
 }
 
 /**
- * Makes LevelDB report read errors. It skips a block that it cannot read, and reports that only
- * when it reaches the end of the range. So this moves the iterator to the `end`. On the way
- * LevelDB reads its last block, and reports errors of that block as well.
+ * Makes LevelDB throw any pending read error. LevelDB skips a block that it cannot read, and
+ * reports the error only at the end of the range, so this moves the iterator to `end`. That also
+ * reads the last block, and reports its errors too.
  */
 async function reportErrors(iterator: LevelIterator, end: Uint8Array): Promise<void> {
   iterator.seek(end);
   await iterator.nextv(1);
 }
 
-/** Makes {@link StoreEntry}s up to the first key that is not UTF-8, and returns their number. */
+/**
+ * Converts entries to {@link StoreEntry} in place, stopping at the first key that may not be UTF-8.
+ * Returns how many were converted.
+ */
 function finishEntries(entries: GivenEntry[]): number {
   for (let place = 0; place < entries.length; place++) {
     const entry = entries[place] as GivenEntry;
@@ -232,7 +253,10 @@ function finishEntries(entries: GivenEntry[]): number {
   return entries.length;
 }
 
-/** Undefined if the key may not be UTF-8. Short ASCII keys are copied here, without a native call. */
+/**
+ * Encodes a key, or returns undefined if its stored bytes may not be UTF-8. Short ASCII keys are
+ * copied in JavaScript, which avoids a native call.
+ */
 function encodeKey(text: string): Uint8Array | undefined {
   if (text.length <= SHORT_KEY_BYTES) {
     const key = Buffer.allocUnsafe(text.length);

@@ -1,3 +1,6 @@
+// Checks a LevelDB folder, before it is opened, for missing or leftover files that LevelDB would
+// mishandle. CURRENT is the file that names the manifest, which lists the store's tables.
+
 import { readdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { bytesOf, logsAmong, tablesAmong } from './level-files.js';
@@ -6,7 +9,7 @@ const DATA_FILE = /^\d+\.(?:ldb|sst|log)$/;
 const MANIFEST = /^MANIFEST-(\d+)$/;
 
 /**
- * Whether CURRENT is missing although the store was in use. LevelDB would take the folder for an
+ * Whether CURRENT is missing although the store has been used. LevelDB would treat the folder as an
  * empty store and delete the data.
  */
 export function hasLostCurrent(names: readonly string[]): boolean {
@@ -14,21 +17,22 @@ export function hasLostCurrent(names: readonly string[]): boolean {
 }
 
 /**
- * Whether the log is missing. Every store that was ever opened has one, but LevelDB opens the
- * store without it and reports no error.
+ * Whether the write-ahead log is missing. Every store that was ever opened has one, but LevelDB
+ * opens a store without it and reports no error.
  */
 export function hasLostLog(names: readonly string[]): boolean {
   return !names.some((name) => name.endsWith('.log')) && hasBegun(names);
 }
 
-/** The first opening of a store writes a second manifest. */
+/** A used store has data files, or a manifest numbered above 1, which the first open writes. */
 function hasBegun(names: readonly string[]): boolean {
   return names.some((name) => DATA_FILE.test(name) || Number(MANIFEST.exec(name)?.[1] ?? 0) > 1);
 }
 
 /**
- * Removes what a first opening has left if it was interrupted. LevelDB does not sync its first
- * manifest, and would call the store corrupt. That manifest goes before anything is stored.
+ * Removes the files of a new store whose first open was interrupted. LevelDB does not sync its
+ * first manifest, and would report such a store as corrupt. No data is lost, because LevelDB
+ * deletes that manifest before anything is stored.
  */
 export async function removeUnfinished(folder: string): Promise<void> {
   const names = await readdir(folder);

@@ -2,8 +2,9 @@ import { isError } from '../../core/realms.js';
 import { StoreError } from '../ports/store.js';
 
 /**
- * Turns an error of LevelDB or the file system into a StoreError with a reason. LevelDB passes on
- * system errors only as text, so the text is searched.
+ * Converts an error from LevelDB or the file system to a StoreError, whose message begins with
+ * `context`. LevelDB reports system errors only as text, so the reason is found by matching the
+ * message.
  */
 export function storeErrorOf(error: unknown, what: string): StoreError {
   if (error instanceof StoreError) return error;
@@ -26,6 +27,7 @@ function reasonOf(codes: ReadonlySet<string | undefined>, text: string): StoreEr
   return 'failed';
 }
 
+/** Returns the error and its chain of causes, up to five errors in all. */
 function causesOf(error: unknown): Error[] {
   const chain: Error[] = [];
   for (let cause = error; isError(cause) && chain.length < 5; cause = cause.cause) {
@@ -34,7 +36,7 @@ function causesOf(error: unknown): Error[] {
   return chain.length > 0 ? chain : [new Error(String(error))];
 }
 
-/** Runs `work`. Its errors become StoreErrors whose message begins with `what`. */
+/** Runs `work`, and converts its errors to StoreErrors whose message begins with `context`. */
 export async function attempt<T>(what: string, work: () => Promise<T>): Promise<T> {
   try {
     return await work();

@@ -1,8 +1,10 @@
+// Helpers that name, list and measure the files in a LevelDB folder.
+
 import { readdir, stat } from 'node:fs/promises';
 import { join } from 'node:path';
 import { withFile } from '../sync-folder.js';
 
-/** A log or a table. LevelDB numbers its files in the order in which it creates them. */
+/** A write-ahead log or a table (SSTable). LevelDB numbers its files in order of creation. */
 export interface NumberedFile {
   readonly number: number;
   readonly name: string;
@@ -15,17 +17,19 @@ export function fileName(number: number, ending: 'log' | 'ldb'): string {
   return `${String(number).padStart(6, '0')}.${ending}`;
 }
 
-/** Oldest first. */
+/** Returns the write-ahead logs among these file names, oldest first. */
 export function logsAmong(names: readonly string[]): NumberedFile[] {
   return numbered(names, LOG_NAME);
 }
 
-/** Oldest first. */
+/** Returns the tables among these file names, oldest first. */
 export function tablesAmong(names: readonly string[]): NumberedFile[] {
   return numbered(names, TABLE_NAME);
 }
 
-/** The files whose names match, and begin with a number. The lowest is first. */
+/**
+ * Returns the files that match `pattern`, sorted by the number with which their names must begin.
+ */
 export function numbered(names: readonly string[], pattern: RegExp): NumberedFile[] {
   return names
     .filter((name) => pattern.test(name))
@@ -33,12 +37,15 @@ export function numbered(names: readonly string[], pattern: RegExp): NumberedFil
     .sort((a, b) => a.number - b.number);
 }
 
-/** The number of the log that LevelDB writes to; 0 if there is none. Each memtable has a new one. */
+/**
+ * Returns the number of the log that LevelDB is writing to, or 0 if there is none. Each new
+ * memtable starts a new log.
+ */
 export async function newestLog(folder: string): Promise<number> {
   return logsAmong(await readdir(folder)).at(-1)?.number ?? 0;
 }
 
-/** Files that are gone by now count as empty. */
+/** Returns the total size of the files in bytes. Files that no longer exist count as empty. */
 export function bytesOf(folder: string, files: readonly NumberedFile[]): Promise<number> {
   const names = files.map(({ name }) => name);
   return sumOfSizes(folder, names);
@@ -49,12 +56,12 @@ export async function sumOfSizes(folder: string, names: readonly string[]): Prom
   return sizes.reduce<number>((sum, size) => sum + (size ?? 0), 0);
 }
 
-/** The new length is on disk when this resolves. */
+/** Truncates a file and syncs it. */
 export function cutFile(path: string, length: number): Promise<void> {
   return withFile(path, 'r+', (file) => file.truncate(length).then(() => file.sync()));
 }
 
-/** Undefined if there is no such file. */
+/** Returns the size of a file in bytes, or undefined if it is missing or cannot be accessed. */
 export function sizeOf(path: string): Promise<number | undefined> {
   return stat(path).then(
     ({ size }) => size,

@@ -1,3 +1,6 @@
+// A startup check that the installed LevelDB packages still have the private methods on which the
+// store relies. A node refuses to start without them.
+
 import { createRequire } from 'node:module';
 
 type Classes = Record<string, { readonly prototype: Record<string, unknown> } | undefined>;

@@ -4,12 +4,14 @@ import { crc32c, masked, wrongBytes } from './crc32c.js';
 import { hasLostLog } from './level-damage.js';
 import { logsAmong } from './level-files.js';
 
-/**
- * The format of LevelDB's log (doc/log_format.md). The log has blocks of 32 KiB, which contain
- * records. Each record has a header and data; the header has a masked CRC32C of type and data, the
- * length, and the type. No record crosses the end of a block: a longer batch is split into a first,
- * middle and last record. If the rest of a block is too short for a header, it is not used.
- */
+// Parses and verifies LevelDB's write-ahead logs before a store is opened, because LevelDB silently
+// skips damaged records. Manifests have the same format.
+//
+// A log consists of 32 KiB blocks, which contain records (see LevelDB's doc/log_format.md). A
+// record's header holds a masked CRC32C of the type and data (4 bytes), the length (2) and the type
+// (1). No record crosses the end of a block: a longer batch is split into a first, middle and last
+// record. If the rest of a block is too short for a header, it is left unused.
+
 const BLOCK_BYTES = 32_768;
 const HEADER_BYTES = 7;
 const TYPE_AT = 6;
@@ -17,7 +19,7 @@ const FULL = 1;
 const FIRST = 2;
 const MIDDLE = 3;
 const LAST = 4;
-/** A disk writes a sector whole or not at all. */
+/** A disk writes a sector either completely or not at all. */
 const SECTOR_BYTES = 512;
 
 /**
@@ -29,15 +31,15 @@ const SECTOR_BYTES = 512;
  */
 export type LogCondition = 'intact' | 'torn' | 'damaged';
 
-/** A batch of a log: its data in pieces, and the offset at which it ends. */
+/** One write batch in a log: the data of its records, and the offset at which it ends. */
 export interface LogBatch {
   readonly pieces: readonly Uint8Array[];
   readonly end: number;
 }
 
 /**
- * Reads a log as LevelDB's recovery would, with all checksums. Yields the batches up to the first
- * that is incomplete or changed, and returns the condition of the log. It does no I/O.
+ * Parses a log as LevelDB's recovery would, verifying all checksums. Yields the batches before the
+ * first incomplete or corrupt one, and returns the condition of the log.
  */
 export function* readLog(log: Uint8Array): Generator<LogBatch, LogCondition, undefined> {
   let pieces: Uint8Array[] = [];
@@ -49,8 +51,8 @@ export function* readLog(log: Uint8Array): Generator<LogBatch, LogCondition, und
     const end = endOfIntactRecord(log, at);
     if (end === undefined) return isUnfinished(log, at) ? 'torn' : 'damaged';
     const type = log[at + TYPE_AT];
-    // A middle or last piece without a first one, or a new batch inside another one. Whatever was
-    // between them is lost.
+    // This is a middle or last record without a first one, or a new batch inside another one. In
+    // both cases, records have been lost.
     if ((type === MIDDLE || type === LAST) !== pieces.length > 0) return 'damaged';
     pieces.push(log.subarray(at + HEADER_BYTES, end));
     if (type === FULL || type === LAST) {
@@ -73,7 +75,9 @@ function endOfBlock(at: number): number {
   return at - (at % BLOCK_BYTES) + BLOCK_BYTES;
 }
 
-/** The end of the record at offset `at`; undefined if the record is incomplete or changed. */
+/**
+ * Returns the end of the record at `offset`, or undefined if the record is incomplete or corrupt.
+ */
 function endOfIntactRecord(log: Uint8Array, at: number): number | undefined {
   if (at + HEADER_BYTES > log.length) return undefined;
   const end = at + HEADER_BYTES + lengthAt(log, at);
@@ -90,18 +94,19 @@ function checksumAt(log: Uint8Array, at: number): number {
   return new DataView(log.buffer, log.byteOffset).getUint32(at, true);
 }
 
-/** Whether the checksum of the record at offset `at` is right if its data ends at `end`. */
+/** Whether the record at `offset` matches its checksum, assuming that its data ends at `end`. */
 function hasValidChecksum(log: Uint8Array, at: number, end: number): boolean {
   return masked(crc32c(log, at + TYPE_AT, end)) === checksumAt(log, at);
 }
 
 /**
- * Whether the bad record at offset `at` was never fully written, so that nothing acknowledged is
- * lost. Each batch is synced before the next begins, so only the last one can be.
+ * Whether the bad record at `offset` was never fully written, so that no acknowledged write is
+ * lost. Each batch is synced before the next begins, so only the last batch can be torn.
  *
- * What did not reach the disk is missing from the file, or reads as zeros up to the end of a
- * sector. But a record may have such zeros of its own, and no checksum covers its length. So it is
- * damaged after all if it is intact but for one bit, or with another length.
+ * Bytes that did not reach the disk are missing from the file, or read as zeros up to the end of a
+ * sector. However, a complete record may contain such zeros too, and no checksum covers its length.
+ * The record therefore counts as damaged, not torn, if changing one bit or its length would make it
+ * valid.
  */
 function isUnfinished(log: Uint8Array, at: number): boolean {
   if (at + HEADER_BYTES > log.length) return true;
@@ -110,9 +115,11 @@ function isUnfinished(log: Uint8Array, at: number): boolean {
   if (end > endOfBlock(at)) return false;
   if (end > log.length) return true;
   const wrong = wrongBytes(log.subarray(at + TYPE_AT, end), checksumAt(log, at));
+  // `bits & (bits - 1)` is zero if only one bit is wrong.
   return hasUnwrittenPart(log, at, end) && !wrong.some(([, bits]) => (bits & (bits - 1)) === 0);
 }
 
+/** Whether an intact record that starts a batch (FULL or FIRST) follows `offset`. */
 function hasBatchAfter(log: Uint8Array, at: number): boolean {
   for (let next = at + 1; next < log.length;) {
     const end = endOfIntactRecord(log, next);
@@ -122,7 +129,9 @@ function hasBatchAfter(log: Uint8Array, at: number): boolean {
   return false;
 }
 
-/** Whether zeros begin before `end`, and go on to the end of a sector or of the file. */
+/**
+ * Whether a run of zeros begins before `end` and continues to the end of a sector or of the file.
+ */
 function hasUnwrittenPart(log: Uint8Array, at: number, end: number): boolean {
   for (let sector = at - (at % SECTOR_BYTES); sector < end; sector += SECTOR_BYTES) {
     const sectorEnd = Math.min(sector + SECTOR_BYTES, log.length);
@@ -133,9 +142,9 @@ function hasUnwrittenPart(log: Uint8Array, at: number, end: number): boolean {
 }
 
 /**
- * Checks whether the logs in the folder of a closed LevelDB still hold all that was acknowledged.
- * Only the last log that is not empty may be torn, because LevelDB finishes a log before it starts
- * the next. Rejects with the error of the file system.
+ * Checks whether the logs of a closed store still hold every acknowledged write. Only the last
+ * nonempty log may be torn, because LevelDB finishes a log before it starts the next. Rejects if
+ * the file system reports an error.
  */
 export async function inspectLogs(folder: string): Promise<'intact' | 'damaged'> {
   const files = await readdir(folder);

@@ -1,3 +1,7 @@
+// Reads LevelDB's manifest, which records the tables and write-ahead logs that make up a store.
+// Before a store is opened, this code also repairs what a crash or a failed write can do to the
+// manifest and to CURRENT, the file that names it.
+
 import { readdir, readFile, rename, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { StoreError } from '../ports/store.js';
@@ -6,13 +10,15 @@ import { hasLostLog } from './level-damage.js';
 import { cutFile, logsAmong, tablesAmong, type NumberedFile } from './level-files.js';
 import { readLog } from './level-log.js';
 
+// The tags of the manifest changes that this file interprets.
 const FIRST_LOG = 2;
 const LAST_SEQUENCE = 4;
 const REMOVED_TABLE = 6;
 const NEW_TABLE = 7;
 /**
- * A manifest is a log of edits to the list of tables (db/version_edit.cc). An edit has changes, each
- * a tag and these fields: `n` is a varint, `b` a varint length and that many bytes.
+ * A manifest is a log of edits to the list of tables (LevelDB's db/version_edit.cc). An edit is a
+ * series of changes, each with a tag followed by these fields: `n` is a varint, and `b` is a varint
+ * length followed by that many bytes.
  */
 const FIELDS_BY_TAG: Readonly<Record<number, string>> = {
   1: 'b',
@@ -42,22 +48,22 @@ export interface LiveTable extends NumberedFile {
 
 /** The files that make up a store. */
 export interface LiveFiles {
-  /** By number. */
+  /** The key range of each table, by file number. */
   readonly tables: ReadonlyMap<number, KeyRange>;
-  /** This log and all later ones hold writes that no table has. */
+  /** The number of the oldest log whose writes are not yet in a table. */
   readonly firstLog: number;
   /** No table holds a write with a higher sequence number. */
   readonly lastSequence: number;
 }
 
-/** The name of the manifest in use. Every opening of a store begins a new one. */
+/** Returns the name of the manifest in use. LevelDB starts a new one each time it opens a store. */
 export async function currentManifest(folder: string): Promise<string> {
   return (await readFile(join(folder, 'CURRENT'), 'latin1')).trim();
 }
 
 /**
- * The first and last key of every table that the store has had since it was opened. The property
- * `leveldb.sstables` has them too, but escapes them ambiguously.
+ * Returns the first and last key of every table that the store has had since it was opened. The
+ * property `leveldb.sstables` also lists key ranges, but escapes them ambiguously.
  */
 export async function rangesOfTables(folder: string): Promise<KeyRange[]> {
   const edits = editsOf(await readFile(join(folder, await currentManifest(folder))));
@@ -65,9 +71,9 @@ export async function rangesOfTables(folder: string): Promise<KeyRange[]> {
 }
 
 /**
- * An opening writes a new manifest, renames a file to CURRENT, and deletes the old manifest and logs,
- * with no sync between the last two steps. If a power failure has kept only a deletion, this repeats
- * the rename.
+ * Points CURRENT at the newer manifest if a power failure interrupted an open. LevelDB writes a new
+ * manifest, renames a file to CURRENT, and deletes the old manifest and logs, with no sync between
+ * the last two steps. A deletion can therefore reach the disk without the rename.
  */
 export async function finishRename(folder: string): Promise<void> {
   const [names, current] = await Promise.all([readdir(folder), currentManifest(folder)]);
@@ -89,13 +95,15 @@ async function isWhole(folder: string, manifest: string): Promise<boolean> {
 }
 
 /**
- * The files of a store by its manifest. With `cut`, the store must be closed, and the edits that
- * never took effect are removed. Rejects with a StoreError `corrupt` if data is missing.
+ * Returns the store's files according to its manifest. With `truncate`, it also removes the edits
+ * that never took effect, and the store must be closed. Rejects with a `corrupt` StoreError if data
+ * is missing.
  *
- * A failed write leaves half an edit, with more behind it. A power failure leaves zeros, or an edit
- * that names a file which is not there. LevelDB opens none of these. But it deletes files only after
- * the edit that replaces them is synced. So wherever the manifest is cut, the store is whole if the
- * tables and the first log of that moment still exist.
+ * A failed write leaves half an edit, followed by more edits. A power failure leaves zeros, or an
+ * edit that names a missing file. LevelDB refuses to open any of these. However, it deletes files
+ * only after the edit that replaces them is synced. The manifest can therefore be truncated after
+ * any edit without losing data, provided that the tables and the first log as of that edit still
+ * exist.
  */
 export async function liveFilesOf(folder: string, { cut = false } = {}): Promise<LiveFiles> {
   return filesBy(folder, await currentManifest(folder), cut);
@@ -108,9 +116,11 @@ async function filesBy(folder: string, name: string, cut: boolean): Promise<Live
   const manifest = await readFile(join(folder, name));
   const edits = editsOf(manifest);
   const present = new Set([...logsAmong(names), ...tablesAmong(names)].map(({ number }) => number));
-  // After LevelDB's repair, the first log is 0. The loss of all logs is noted before the opening.
+  // After LevelDB's repair, the first log is 0. The loss of all logs is tolerated here, because it
+  // has already been recorded as damage.
   const isThere = (log: number) => log === 0 || present.has(log) || (log > 0 && hasLostLog(names));
   const missing = new Set<number>();
+  // Find the longest prefix of edits after which all of the store's files exist.
   let whole = 0;
   let log = -1;
   for (const [index, { firstLog, removed, added }] of edits.entries()) {
@@ -129,7 +139,7 @@ async function filesBy(folder: string, name: string, cut: boolean): Promise<Live
   return filesAfter(edits.slice(0, whole));
 }
 
-/** NaN if it is not the name of a manifest. */
+/** Returns the number in a manifest's name, or NaN for any other file. */
 function numberOf(name: string): number {
   return Number(/^MANIFEST-(\d+)$/.exec(name)?.[1]);
 }
@@ -145,7 +155,7 @@ function filesAfter(edits: readonly Edit[]): LiveFiles {
   return files;
 }
 
-/** The edits up to the first that is incomplete or changed. */
+/** Parses the edits before the first incomplete or corrupt one. */
 function editsOf(manifest: Buffer): Edit[] {
   return Array.from(readLog(manifest), ({ pieces, end }) => {
     const edit: Edit = { end, removed: [], added: [] };

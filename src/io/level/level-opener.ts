@@ -1,3 +1,8 @@
+// Opens a node's LevelDB store, and implements the verification and recovery steps of
+// `StoreOpener`. Opening locks the folder, checks the manifest and tables, lets LevelDB replay its
+// write-ahead logs, and completes any pending repair. ../README.md lists the LevelDB behaviors that
+// make these steps necessary.
+
 import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { SMALL_MEMORY } from '../../core/memory-plan.js';
@@ -29,35 +34,39 @@ import { mendTables, writeReplacements } from './table-mending.js';
 import { isMarkedOrdered, markOrdered, orderVersions, unmarkOrdered } from './version-order.js';
 
 export interface LevelStoreOptions {
-  /** The most bytes that LevelDB collects in memory before it writes a sorted file. */
+  /** The maximum number of bytes that LevelDB buffers in its memtable before it writes a table. */
   readonly writeBufferBytes?: number | undefined;
-  /** The most bytes of decompressed blocks that LevelDB keeps. */
+  /** The size of LevelDB's cache of decompressed blocks. */
   readonly blockCacheBytes?: number | undefined;
-  /** The size of a sorted file; at least 1 MiB. */
+  /** The size of a table file, at least 1 MiB. */
   readonly fileBytes?: number;
-  /** Keys with an expected value are read by iterators while the store is larger than this. */
+  /** Above this store size, point reads use iterators where possible. See iterator-reads.ts. */
   readonly grownBytes?: number;
   readonly log?: Log;
-  /** The caller's lock of the folder. Without it, the store locks the folder while it is open. */
+  /** The caller's lock on the folder. Without it, the store locks the folder while it is open. */
   readonly lock?: FolderLock;
-  /** A table of the open store is damaged. Only the next opening can deal with it. */
+  /**
+   * Called when a table of the open store is found to be damaged. A repair requires reopening the
+   * store.
+   */
   readonly onDamage?: (reason: string) => void;
-  /** The store has just stopped taking new data. */
+  /** Called when the store stops accepting new data because the disk is full. */
   readonly onFull?: () => void;
 }
 
 /**
- * The size of a sorted file, as a share of the write buffer. LevelDB's default of 2 MiB gives a
+ * The size of a table file, as a fraction of the write buffer. LevelDB's default of 2 MiB gives a
  * large store very many files. Each is synced separately, and up to a thousand are open at once.
  */
 const FILE_SHARE = 1 / 2;
 /**
- * Beside gets, LevelDB rewrites the whole store for each write buffer (../README.md). Up to a
- * store of this many buffers, that is about twice what it writes anyway, and gets are cheaper.
+ * The store size, in write buffers, above which point reads use iterators. Under a load of `get`
+ * calls, LevelDB rewrites the whole store for each write buffer (../README.md). Up to this size,
+ * that is only about twice what it writes anyway, and `get` is cheaper than an iterator.
  */
 const GROWN_BUFFERS = 8;
 
-/** Opens the store of `folder`, and can open it again after each close. */
+/** Creates an opener for the store in `folder`. It can reopen the store after each close. */
 export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}): StoreOpener {
   return {
     verify: () =>
@@ -67,8 +76,8 @@ export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}
         if (await isMarkedDamaged(folder)) return 'damaged';
         await removeUnfinished(folder);
         if ((await inspectLogs(folder)) === 'intact') return 'intact';
-        // Opening the store would turn the readable part of the logs into tables, and delete the
-        // logs. So note the damage before that.
+        // Opening the store would turn the readable part of the logs into tables and delete the
+        // logs, so record the damage first.
         await markDamaged(folder);
         return 'damaged';
       }),
@@ -134,6 +143,8 @@ export async function openLevelStore(
       const { isOrdered, isChecked } = await prepare(folder, lock, log);
       database = await openDatabase(folder, options, isOrdered);
       await writeReplacements(folder, database);
+      // Unless the store is marked as ordered, `get` may return old versions of a key until a
+      // one-time compaction has run. See version-order.ts.
       if (!isOrdered) {
         await orderVersions(folder, database, log);
         await markOrdered(folder);
@@ -151,7 +162,11 @@ export async function openLevelStore(
   });
 }
 
-/** Finds the damage that LevelDB would miss, and mends what it would refuse without need. */
+/**
+ * Detects damage that LevelDB would miss, and repairs harmless problems that it would reject.
+ * Returns whether the store is marked as ordered (version-order.ts), and whether its tables have
+ * been checked.
+ */
 async function prepare(
   folder: string,
   lock: FolderLock,
@@ -161,9 +176,9 @@ async function prepare(
   await removeUnfinished(folder);
   if (!(await hasStore(folder))) return { isOrdered: true, isChecked: true };
   const isChecked = await checkBeforeOpening(folder, await liveTables(folder), log);
-  // The check of the tables may have taken long.
+  // Check the lock again, because checking the tables may have taken a long time.
   await lock.check();
-  // If there is no room after all, LevelDB says so.
+  // If there is still not enough space, LevelDB reports the error.
   await makeRoom(folder, 'closed').catch(() => {});
   return { isOrdered: await isMarkedOrdered(folder), isChecked };
 }
@@ -174,6 +189,7 @@ async function hasStore(folder: string): Promise<boolean> {
   return names.includes('CURRENT');
 }
 
+/** Repairs the manifest of a closed store if necessary, and returns the tables that it lists. */
 async function liveTables(folder: string): Promise<LiveTable[]> {
   await finishRename(folder);
   const { tables } = await liveFilesOf(folder, { cut: true });
@@ -184,14 +200,17 @@ async function liveTables(folder: string): Promise<LiveTable[]> {
 }
 
 async function openDatabase(...parameters: Parameters<typeof replay>): Promise<Database> {
-  // One failure may have been one of the moment.
+  // Retry once, because the failure may be transient.
   const database = (await replay(...parameters)) ?? (await replay(...parameters));
   if (database !== undefined) return database;
   const problem = 'LevelDB could not read its log, or not write its file LOG';
   throw new StoreError('failed', `cannot open ${parameters[0]}: ${problem}. Nothing is lost`);
 }
 
-/** Lets LevelDB open the store. Undefined if it may have skipped a log; the store is closed then. */
+/**
+ * Opens the database, which replays its logs. If LevelDB may have skipped a log, this closes the
+ * database again and returns undefined.
+ */
 async function replay(
   folder: string,
   options: LevelStoreOptions,
@@ -212,7 +231,7 @@ async function replay(
   await database.open();
   try {
     if (isOrdered) await markOrdered(folder);
-    // LevelDB has renamed a file to CURRENT, and does not sync that.
+    // LevelDB has renamed a file to CURRENT, but does not sync the folder.
     await syncFolder(folder);
     if (await wereReplayed(folder, pending)) {
       await releaseLogs(folder);
@@ -227,7 +246,7 @@ async function replay(
     throw error;
   }
   await database.close();
-  // Put them back at once: the next opener may be an earlier release.
+  // Restore the logs now, because the store may next be opened by an earlier release that cannot.
   await keepLogs(folder);
   await syncFolder(folder);
   return undefined;

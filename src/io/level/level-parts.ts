@@ -1,15 +1,21 @@
+// Parses the table listing, which is the text of LevelDB's property `leveldb.sstables`. The store
+// uses it to measure its size, and to choose the key ranges to compact.
+
 import { compareKeys } from '../../core/scans/key-range.js';
 
 /**
- * LevelDB does no other compaction while it compacts a part. Writers must wait once a dozen new
- * tables have accumulated, so parts are small.
+ * The amount of data in one step of a manual compaction. LevelDB runs no other compaction
+ * meanwhile, and writers stall once a dozen new tables have accumulated, so steps are small.
  */
 const PART_BYTES = 32 * 1024 * 1024;
 
+/** The bounds of a range that covers the whole store. */
 export const FIRST_KEY = Uint8Array.of(0);
 export const LAST_KEY = new Uint8Array(16).fill(0xff);
 
-/** A table of an open store. LevelDB escapes its keys ambiguously, so they may not be stored keys. */
+/**
+ * A table in the listing. LevelDB escapes keys ambiguously, so `first` and `last` may be inexact.
+ */
 export interface Table {
   readonly level: number;
   readonly number: number;
@@ -23,7 +29,7 @@ const LINE = /^(?:--- level (\d)| (\d+):(\d+)\['(.*?)' @ \d+ : \d \.\. '(.*)' @ 
 const SIZE = /^ (\d+):(\d+)\[/gm;
 const ESCAPED = /\\x([0-9a-f]{2})/g;
 
-/** The tables in LevelDB's property `leveldb.sstables`, level by level. */
+/** Returns the tables in the listing, level by level. */
 export function tablesIn(listing: string): Table[] {
   const tables: Table[] = [];
   let level = 0;
@@ -37,14 +43,19 @@ export function tablesIn(listing: string): Table[] {
   return tables;
 }
 
-/** The bytes of those tables, by their numbers. This is much cheaper than {@link tablesIn}. */
+/**
+ * Returns the size in bytes of each table, by file number. Much cheaper than {@link parseTables}.
+ */
 export function sizesIn(listing: string): Map<number, number> {
   return new Map(
     Array.from(listing.matchAll(SIZE), (found) => [Number(found[1]), Number(found[2])]),
   );
 }
 
-/** Where the part that begins at `from` ends, which is above `from`; undefined if it is the last. */
+/**
+ * Returns the key above `from` at which a compaction step should end, or undefined for the last
+ * step.
+ */
 export function nextPart(listing: string, from: Uint8Array): Uint8Array | undefined {
   const following = tablesIn(listing)
     .filter(({ first }) => compareKeys(first, from) > 0)
@@ -57,7 +68,9 @@ export function nextPart(listing: string, from: Uint8Array): Uint8Array | undefi
   })?.first;
 }
 
-/** The size of the tables below level 0, which have few overwritten entries. */
+/**
+ * Returns the total size of the tables in level 1 and deeper, which have few overwritten entries.
+ */
 export function compactedBytes(listing: string): number {
   const below = sizesIn(listing.slice(listing.indexOf('\n--- level 1 ---')));
   return [...below.values()].reduce((sum, bytes) => sum + bytes, 0);

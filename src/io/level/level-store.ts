@@ -1,3 +1,7 @@
+// The production implementation of `Store`, which holds a node's data in LevelDB. level-opener.ts
+// creates it. Besides reads and writes, it flushes the memtable, tracks disk space, and checks the
+// tables (SSTables) for corruption.
+
 import { hasPrefix } from '../../core/scans/key-range.js';
 import type { Log } from '../ports/log.js';
 import {
@@ -26,17 +30,19 @@ import { TableMerger } from './table-merger.js';
 import { countStoreBytes } from './young-buffers.js';
 
 /**
- * The larger the write buffer, the less often a large store is rewritten by compactions. A small
- * store gains nothing by it. So a buffer is ended at this size, or at this share of the store.
+ * A larger write buffer means that compactions rewrite a large store less often, but a small store
+ * gains nothing from it. The buffer is therefore flushed early, at this size or at
+ * `BUFFER_FRACTION` of the store, whichever is larger.
  */
 export const SMALL_BUFFER_BYTES = 16 * 1024 * 1024;
 const BUFFER_SHARE = 1 / 4;
 /**
- * Large values would fill a small buffer within a few dozen writes, and keep even a small store
- * compacting. So entries count only up to this size, and large ones get the whole buffer.
+ * An entry counts toward the early flush only up to this size, so large values can use the whole
+ * buffer. Otherwise they would trigger a flush every few dozen writes, and keep even a small store
+ * compacting.
  */
 const COUNTED_ENTRY_BYTES = 4 * 1024;
-/** No table has this key, so a compaction of it only turns the memtable into a table. */
+/** No table has this key, so compacting it does nothing but flush the memtable. */
 const BEYOND_ALL_KEYS = Buffer.concat([LAST_KEY, LAST_KEY]);
 const MEASURE_MS = 1_000;
 
@@ -44,18 +50,19 @@ export interface OpenedLevel {
   readonly folder: string;
   readonly database: Database;
   readonly writeBufferBytes: number;
-  /** Keys with an expected value are read by iterators while the store is larger than this. */
+  /** Above this store size, point reads use iterators where possible. See iterator-reads.ts. */
   readonly grownBytes: number;
   readonly log: Log;
-  /** A check has found a damaged table. Only the next opening can deal with it. */
+  /** Called when a check finds a damaged table. A repair requires reopening the store. */
   readonly onDamage: (reason: string) => void;
   readonly onFull: () => void;
   readonly onClosed: () => Promise<void>;
 }
 
 /**
- * A store on LevelDB. LevelDB syncs its log before a batch becomes visible to readers
- * (DBImpl::Write). So if all commits sync, reads and cursors return only data that is on disk.
+ * An open LevelDB store. LevelDB syncs its log before a batch becomes visible to readers
+ * (DBImpl::Write). If all commits sync, reads and cursors therefore return only data that is on
+ * disk.
  */
 export class LevelStore implements Store {
   readonly space: DiskSpace;
@@ -66,9 +73,9 @@ export class LevelStore implements Store {
   readonly #stopMeasuring: CancelTimer;
   #compactedBytes = 0;
   readonly #iteratorReads = new Set<Promise<unknown>>();
-  /** How many bytes may be written until the write buffer is ended early. */
+  /** How many more bytes may be written before the write buffer is flushed early. */
   #bufferLeft: number;
-  /** The check that began with the opening, if the tables were not checked before it. */
+  /** The background check that starts on opening, if the tables were not checked beforehand. */
   #firstCheck: Promise<void> | undefined;
   #checking: Promise<void> | undefined;
   #isDamaged = false;
@@ -91,7 +98,7 @@ export class LevelStore implements Store {
     });
   }
 
-  /** LevelDB's own list of its tables. */
+  /** Returns LevelDB's text listing of its tables. table-listing.ts parses it. */
   listing(): string {
     return this.#database.getProperty('leveldb.sstables');
   }
@@ -100,7 +107,7 @@ export class LevelStore implements Store {
     return (await this.getMany([key]))[0];
   }
 
-  /** Whether the store is so large that keys with an expected value are read by iterators. */
+  /** Whether the store is so large that keys with an expected prefix are read with iterators. */
   isGrown(): boolean {
     return this.#compactedBytes > this.opened.grownBytes;
   }
@@ -117,7 +124,7 @@ export class LevelStore implements Store {
     return reading;
   }
 
-  /** Reads the keys with an expected value by iterators, and all others by gets. */
+  /** Reads the keys that have an expected prefix with iterators, and all others with `get`. */
   async #readGrown(
     keys: readonly Uint8Array[],
     expected: ExpectedPrefix,
@@ -137,7 +144,10 @@ export class LevelStore implements Store {
     return prefixes.map((prefix) => (prefix === undefined ? others[otherAt++] : known[knownAt++]));
   }
 
-  /** Accepts only the expected values from iterators. Otherwise gets decide, which report errors. */
+  /**
+   * Reads with iterators, which can return stale values if a block is damaged. Unless every value
+   * has its expected prefix, this falls back to `get`, which reports errors reliably.
+   */
   async #readVerified(
     keys: readonly Uint8Array[],
     prefixes: readonly Uint8Array[],
@@ -147,7 +157,7 @@ export class LevelStore implements Store {
       if (values.every((value, at) => value && hasPrefix(value, prefixes[at] as Uint8Array)))
         return values;
     } catch (error) {
-      // An iterator also fails for damage beside its key.
+      // An iterator also fails on damage near its key, so `get` may still succeed.
       this.#readFailed(error);
     }
     return this.#readByGets(keys);
@@ -203,11 +213,11 @@ export class LevelStore implements Store {
 
   checkFiles(part = 0, parts = 1): Promise<void> {
     if (parts > 1) return this.#check(part, parts);
-    // Many reads may meet the same damage.
+    // Many reads may hit the same damage, so they share one full check.
     return (this.#checking ??= this.#check(0, 1).finally(() => (this.#checking = undefined)));
   }
 
-  /** Looks for a damaged table in the background, and returns the error for the reader. */
+  /** Starts a background check for damaged tables, and returns the error to give to the reader. */
   #readFailed(cause: unknown): StoreError {
     const error = storeErrorOf(cause, 'a read failed');
     if (error.reason !== 'handles') this.checkFiles().catch(() => {});
@@ -229,24 +239,28 @@ export class LevelStore implements Store {
     });
   }
 
-  /** Begins to check all tables. If the process dies meanwhile, the next start checks them first. */
+  /**
+   * Starts checking all tables. If the process dies meanwhile, the next start checks them before
+   * opening.
+   */
   async checkInBackground(): Promise<void> {
     await markSuspect(this.opened.folder, true);
-    // Damage is reported by `onDamage`. After other failures, the scrub comes to the tables.
+    // `onDamage` reports any damage. After other failures, the periodic scrub checks the tables.
     this.#firstCheck = this.checkFiles()
       .catch(() => {})
       .then(() => markSuspect(this.opened.folder, this.#isDamaged));
   }
 
-  /** Turns the memtable into a table, and so frees its log. */
+  /** Writes the memtable to a table, which lets LevelDB delete its write-ahead log. */
   async #flush(): Promise<void> {
     const { done } = await this.#gate.write(() => this.#beginFlush());
     await done;
   }
 
   /**
-   * LevelDB first begins a new memtable, so writes must wait for that step, but not for the rest.
-   * Resolves after it. Its only sign is a new log file.
+   * Starts a flush, and resolves once LevelDB has switched to a new memtable. Writes must wait for
+   * that step, but not for the rest of the flush (`done`). The only sign of the switch is a new log
+   * file, so this polls for one.
    */
   async #beginFlush(): Promise<{ done: Promise<void> }> {
     const log = await newestLog(this.opened.folder);
@@ -262,19 +276,23 @@ export class LevelStore implements Store {
     this.#compactedBytes = compactedBytes(this.listing());
   }
 
+  /** Returns how many bytes to write before an early flush, or Infinity to use the whole buffer. */
   #bufferBytes(): number {
     const bytes = Math.max(SMALL_BUFFER_BYTES, BUFFER_SHARE * compactedBytes(this.listing()));
     return bytes < this.opened.writeBufferBytes ? bytes : Infinity;
   }
 
-  /** LevelDB cannot resize its buffer while it is open, but a flush begins a new one. */
+  /**
+   * Runs after each batch. LevelDB cannot resize its buffer while it is open, so this flushes it
+   * early.
+   */
   readonly #wrote = (bytes: number, entries: number): void => {
     this.space.wrote();
     countStoreBytes(bytes);
     this.#bufferLeft -= Math.min(bytes, entries * COUNTED_ENTRY_BYTES);
     if (this.#bufferLeft > 0) return;
     this.#bufferLeft = Infinity;
-    // If it fails, the store has been closed, or the next write reports the error.
+    // If the flush fails, either the store has been closed or the next write reports the error.
     this.#flush()
       .then(() => (this.#bufferLeft = this.#bufferBytes()))
       .catch(() => {});
@@ -291,7 +309,7 @@ export class LevelStore implements Store {
       `the disk of ${this.opened.folder} is full but for the room that deletes and compactions need: puts are refused, and reads and deletes still work. Delete keys, or free space`,
     );
     this.opened.onFull();
-    // With an empty log, the next opening needs hardly any room.
+    // With an empty log, reopening the store needs very little free space.
     this.#flush().catch(() => {});
   };
 
@@ -310,6 +328,10 @@ export class LevelStore implements Store {
   }
 }
 
+/**
+ * Reports the size of the values to `countStoreBytes`, which paces garbage collection, and returns
+ * them.
+ */
 function counted(values: (Uint8Array | undefined)[]): (Uint8Array | undefined)[] {
   let bytes = 0;
   for (const value of values) bytes += value?.length ?? 0;

@@ -8,42 +8,51 @@ import { crc32c, masked } from './crc32c.js';
 import { FieldReader, withoutSuffix } from './field-reader.js';
 import { FIRST_KEY, LAST_KEY } from './level-parts.js';
 
-// A table of LevelDB (doc/table_format.md) is a row of blocks, each followed by its type and a CRC.
-// The footer says where two lists are: one names the Bloom filter, and the index names the blocks of
-// data. LevelDB checks no CRC, and maps its tables, so that a sector that cannot be read ends the
-// process. This file checks them, with plain reads.
+// Parses, verifies and patches LevelDB's table files (SSTables), for table checks and repairs.
+// LevelDB verifies no CRCs, and memory-maps its tables, so an unreadable sector kills the process.
+// This file verifies the CRCs, and uses ordinary reads.
+//
+// A table is a sequence of blocks, each followed by a trailer with its compression type and CRC
+// (see LevelDB's doc/table_format.md). The footer points to two index blocks: the metaindex, which
+// locates the Bloom filter, and the index of the data blocks.
 
 const FOOTER_BYTES = 48;
 const MAGIC = Buffer.from('57fb808b247547db', 'hex');
 export const TRAILER_BYTES = 5;
 export const CRC_BYTES = 4;
+// The compression types of a block.
 export const PLAIN = 0;
 export const SNAPPY = 1;
-/** LevelDB fails every read of a block whose type it does not know, and does without such a filter. */
+/**
+ * An invalid type. LevelDB fails every read of a data block of this type, and ignores such a
+ * filter.
+ */
 const NO_TYPE = 0xff;
-/** At best, three bytes of Snappy stand for 64. */
+/** At best, Snappy encodes 64 bytes in three. */
 const MAX_SNAPPY_RATIO = 22;
 const READ_BYTES = 1024 * 1024;
 const PAGE_BYTES = 4096;
 
 export type Bounds = readonly [first: Uint8Array, last: Uint8Array];
 
-/** Where a block lies, with its trailer. */
+/** The position of a block in the file, including its trailer. */
 interface Extent {
   readonly at: number;
   readonly length: number;
 }
 
 export interface Block extends Extent {
-  /** The list that names the filter counts as part of the filter. */
+  /** The metaindex counts as part of the filter. */
   readonly kind: 'data' | 'filter' | 'index' | 'footer';
-  /** No key of a block of data is below the first bound or above the second. */
+  /** The inclusive bounds of the keys in a data block. Other blocks have none. */
   readonly bounds?: Bounds;
-  /** Undefined if the block is sound. */
+  /** What is wrong with the block, or undefined if it is intact. */
   readonly problem?: string;
 }
 
-/** Rejects with errors of the file system. */
+/**
+ * Returns the damaged blocks of a table. Rejects on file system errors other than unreadable data.
+ */
 export function badBlocksOf(path: string): Promise<Block[]> {
   return withFile(path, 'r', async (file) => {
     const bad: Block[] = [];
@@ -53,8 +62,9 @@ export function badBlocksOf(path: string): Promise<Block[]> {
 }
 
 /**
- * Shows `visit` the sound blocks of data that may have keys of the range. It gets the keys of all
- * their entries, overwritten and deleting ones too, each with LevelDB's suffix.
+ * Calls `visit` for each intact data block that may overlap the range. It passes the keys of all
+ * the block's entries, including overwritten ones and deletion markers, each with LevelDB's 8-byte
+ * suffix.
  */
 export function visitBlocks(
   path: string,
@@ -75,8 +85,8 @@ export function visitBlocks(
 }
 
 /**
- * Makes the bad blocks of a table either `unreadable` for LevelDB, and still bad, or `empty` and
- * sound. The index and the footer must not be among them.
+ * Overwrites bad blocks, which must not include the index or the footer. With `unreadable`, they
+ * stay bad and LevelDB fails to read them. With `empty`, they become valid blocks without entries.
  */
 export function replaceBadBlocks(
   path: string,
@@ -85,7 +95,8 @@ export function replaceBadBlocks(
 ): Promise<void> {
   const patches = bad.map(({ kind, at, length }): Patch => {
     if (by === 'unreadable') return { at: at + length - TRAILER_BYTES, bytes: Buffer.of(NO_TYPE) };
-    // Zeros are a block without entries. As a filter they would deny every key.
+    // A data block of zeros has no entries. A filter of zeros would reject every key, so filters
+    // get the invalid type instead.
     const bytes = Buffer.alloc(length, kind === 'data' ? 0 : NO_TYPE);
     bytes.writeUInt32LE(checksumOf(bytes), length - CRC_BYTES);
     return { at, bytes };
@@ -98,9 +109,9 @@ export interface Patch {
   readonly bytes: Buffer;
 }
 
-/** Replaces a table by a changed copy, which lies on no bad sector. */
+/** Replaces a table with a patched copy. Writing a copy also moves the data off any bad sector. */
 export async function patchTable(path: string, patches: readonly Patch[]): Promise<void> {
-  // If a file of this name is left behind, LevelDB deletes it.
+  // If a crash leaves a file with this name behind, LevelDB deletes it.
   const copy = join(dirname(path), '000000.dbtmp');
   await withFile(path, 'r', (file) => writeFile(copy, pagesOf(file)));
   await withFile(copy, 'r+', async (file) => {
@@ -111,7 +122,10 @@ export async function patchTable(path: string, patches: readonly Patch[]): Promi
   await syncFolder(dirname(path));
 }
 
-/** Prepares a table for LevelDB's repair, which must find only sound blocks, and at least one key. */
+/**
+ * Prepares a table for LevelDB's repair, which needs intact blocks and at least one key. Bad blocks
+ * are emptied, and a table without readable keys is renamed so that LevelDB ignores it.
+ */
 export async function salvageTable(path: string): Promise<void> {
   const bad = await badBlocksOf(path);
   let keys = 0;
@@ -124,10 +138,15 @@ function checksumOf(block: Buffer): number {
   return masked(crc32c(block, 0, block.length - CRC_BYTES));
 }
 
-/** A block, and its bytes if it is sound. They are valid until the next block is read. */
+/**
+ * A block, and its bytes if it is intact. The bytes are valid only until the next block is read.
+ */
 type Checked = [block: Block, bytes?: Buffer];
 
-/** Checks the blocks that are wanted. If a list is damaged, it stands for the blocks that it names. */
+/**
+ * Verifies and yields the wanted blocks. A damaged index or footer is yielded instead of its
+ * blocks.
+ */
 async function* blocksOf(
   file: FileHandle,
   isWanted: (block: Block) => boolean = () => true,
@@ -148,7 +167,10 @@ async function* blocksOf(
   }
 }
 
-/** Reads neighbouring blocks together. */
+/**
+ * Verifies and yields the given blocks, which must be in file order. Adjacent blocks share one
+ * read.
+ */
 export async function* checkAll(
   file: FileHandle,
   blocks: readonly Block[],
@@ -177,7 +199,10 @@ function checked(block: Block, bytes: Buffer | undefined): Checked {
   return [{ ...block, problem: `its block at byte ${block.at} ${what}` }];
 }
 
-/** The two blocks that list the others. They lie right before the footer. */
+/**
+ * Returns the metaindex and the index, which directly precede the footer, or undefined if the
+ * footer is invalid.
+ */
 export function listsIn(footer: Buffer | undefined, footerAt: number): Block[] | undefined {
   if (!footer?.subarray(-MAGIC.length).equals(MAGIC)) return undefined;
   const reader = new FieldReader(footer);
@@ -191,7 +216,10 @@ function extentAt(reader: FieldReader): Extent {
   return { at: reader.varint(), length: reader.varint() + TRAILER_BYTES };
 }
 
-/** In the index, the key of a block lies between its last entry and the first of the next block. */
+/**
+ * Returns the blocks that an index block lists. The index key of a data block lies between its last
+ * entry and the first entry of the next block, so consecutive index keys give its bounds.
+ */
 export function blocksIn(list: Block['kind'], bytes: Buffer): Block[] {
   if (bytes[bytes.length - TRAILER_BYTES] === NO_TYPE) return [];
   let before: Uint8Array = NO_BYTES;
@@ -205,8 +233,9 @@ export function blocksIn(list: Block['kind'], bytes: Buffer): Block[] {
 }
 
 /**
- * A block has entries, then the offsets of its restart points in four bytes each, then their number.
- * Throws a RangeError if it is malformed.
+ * Returns the entries of a block, or throws a RangeError if it is malformed. A block holds its
+ * entries, then the 4-byte offset of each restart point (an entry that stores its full key), then
+ * the number of restart points.
  */
 export function entriesIn(block: Buffer): [key: Buffer, value: Buffer][] {
   const type = block[block.length - TRAILER_BYTES];
@@ -226,8 +255,8 @@ export function entriesIn(block: Buffer): [key: Buffer, value: Buffer][] {
 }
 
 /**
- * Parses from a restart point on. Every other key is stored without the bytes that it shares with the
- * one before. Throws a RangeError at a malformed entry.
+ * Parses entries, starting at a restart point. Between restart points, each key omits the prefix
+ * that it shares with the previous key. Throws a RangeError at a malformed entry.
  */
 export function* parseEntries(
   plain: Buffer,
@@ -250,8 +279,8 @@ export function* parseEntries(
 }
 
 /**
- * Snappy (format_description.txt): literals, and copies of earlier output. Of malformed data it
- * returns as much as it can.
+ * Decompresses Snappy data, which consists of literals and copies of earlier output (see Snappy's
+ * format_description.txt). If the data is malformed, this returns as much as it could decode.
  */
 export function uncompress(data: Buffer): { plain: Buffer; isWhole: boolean } {
   const reader = new FieldReader(data);
@@ -263,6 +292,7 @@ export function uncompress(data: Buffer): { plain: Buffer; isWhole: boolean } {
     while (!reader.isAtEnd) {
       const tag = reader.number(1);
       const [kind, size] = [tag & 3, tag >>> 2];
+      // Kind 0 is a literal. Kinds 1, 2 and 3 are copies, with a distance of 11, 16 or 32 bits.
       if (kind === 0) {
         const count = 1 + (size < 60 ? size : reader.number(size - 59));
         reader.bytes(count).copy(plain, at);
@@ -281,7 +311,7 @@ export function uncompress(data: Buffer): { plain: Buffer; isWhole: boolean } {
   }
 }
 
-/** The whole file, with zeros for the pages that cannot be read. */
+/** Yields the whole file page by page, with zeros in place of unreadable pages. */
 async function* pagesOf(file: FileHandle): AsyncGenerator<Buffer, void, undefined> {
   const { size } = await file.stat();
   for (let at = 0; at < size; at += PAGE_BYTES) {
@@ -290,10 +320,12 @@ async function* pagesOf(file: FileHandle): AsyncGenerator<Buffer, void, undefine
   }
 }
 
-/** How disks and file systems say that they have lost the data. */
+/** The error codes with which disks and file systems report lost data. */
 const UNREADABLE = new Set(['EIO', 'EBADMSG', 'EUCLEAN', 'ENODATA']);
 
-/** Undefined if the disk cannot give these bytes. */
+/**
+ * Reads `length` bytes, or returns undefined if they are unreadable or past the end of the file.
+ */
 export async function read(
   file: FileHandle,
   at: number,

@@ -5,20 +5,26 @@ import { syncFolder } from '../sync-folder.js';
 import { fileName, newestLog } from './level-files.js';
 
 /**
- * LevelDB begins a new log without syncing the folder. After a power failure the log may then be
- * missing, with all that was synced to it. So the first write to a log also syncs the folder.
+ * Makes each new write-ahead log (WAL) of LevelDB durable. LevelDB creates a log without syncing
+ * the folder, so a power failure could lose the file, along with all writes that were synced to it.
+ * The store therefore calls this after each write, and the first write to a new log also syncs the
+ * folder.
  *
- * A write has gone to a new log if the known one has not grown. The same look shows a log that was
- * deleted: people take it for a log file.
+ * If the known log has not grown, the write went to a new log. The same check detects a deleted
+ * log, which happens when someone mistakes the `.log` file for diagnostic output.
  */
 export class LogWatch {
+  /** The file number, path and last seen size of the known log. */
   #number = 0;
   #path = '';
   #bytes = 0;
 
   constructor(private readonly folder: string) {}
 
-  /** Call this after each write that is not empty. The write is safe once the promise, if any, resolves. */
+  /**
+   * Call this after each nonempty write. If it returns a promise, the write is durable only once
+   * that resolves.
+   */
   afterWrite(): Promise<void> | undefined {
     const before = this.#bytes;
     this.#bytes = this.#size();

@@ -1,7 +1,12 @@
+// Triggers full garbage collections to bound memory outside the JavaScript heap: what LevelDB's
+// native binding retains for closed iterators, and unreachable buffers.
+
 import { getHeapStatistics } from 'node:v8';
 
 const MIB = 1024 * 1024;
-/** About how much native memory may wait. With less, collections would slow scans down more. */
+/**
+ * Roughly how much native memory may await collection. A lower limit would slow scans down more.
+ */
 const MAX_GARBAGE_BYTES = 12 * MIB;
 /** V8 begins a full collection when array buffers have grown by more than 64 MiB. */
 const TRIGGER_BYTES = 65 * MIB;
@@ -10,9 +15,9 @@ const WATCH_MS = 20;
 let garbageBytes = 0;
 
 /**
- * The binding frees what an iterator has read only in a full garbage collection. V8 does not know of
- * that memory, so it may wait until there are hundreds of megabytes. Call this with the `bytes`
- * that a closed iterator keeps.
+ * Records the `bytes` that a closed iterator retains, and triggers a collection once enough have
+ * accumulated. The binding frees this memory only in a full garbage collection. V8 is unaware of
+ * it, and could otherwise let it grow to hundreds of megabytes.
  */
 export function leaveToCollector(bytes: number): void {
   garbageBytes += bytes;
@@ -22,9 +27,10 @@ export function leaveToCollector(bytes: number): void {
 }
 
 /**
- * V8 lets up to 64 MiB of dead buffers wait for a collection, and the allocator keeps what it once
- * had. From this call on, a collection begins much sooner. Only for a process that runs nothing but
- * a node: it would slow a program with a large heap down.
+ * Starts a timer that triggers a collection whenever buffer memory has grown by
+ * `MAX_GARBAGE_BYTES`. By default, V8 lets up to 64 MiB of dead buffers accumulate, and the
+ * allocator does not return that memory. Call this only in a process that runs nothing but a node,
+ * because it would slow down a program with a large heap.
  */
 export function collectBuffersEarly(): void {
   let leastBytes = Infinity;
@@ -38,14 +44,14 @@ export function collectBuffersEarly(): void {
 }
 
 /**
- * A large array buffer makes V8 begin a full collection, which runs beside the program. The buffer
- * is never touched, so it takes no memory.
+ * Allocates a large array buffer, which makes V8 start a concurrent full collection. The buffer is
+ * never touched, so it uses no physical memory.
  */
 function collect(): void {
   try {
-    // Bundlers drop a `new ArrayBuffer` that nothing uses. They keep this call.
+    // Bundlers would remove an unused `new ArrayBuffer`, but they keep this call.
     Buffer.allocUnsafeSlow(TRIGGER_BYTES);
   } catch {
-    // There is no address space for it. V8 has collected before it gave up.
+    // The allocation failed for lack of address space, but V8 ran a collection before giving up.
   }
 }

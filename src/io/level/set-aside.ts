@@ -1,18 +1,25 @@
+// Marks a LevelDB store as damaged, and sets a damaged store aside by moving its files to a
+// `damaged-*` subfolder. The node can then start with an empty store and rebuild from the other
+// replicas, while the old files remain available for inspection or salvage.
+
 import { copyFile, link, mkdir, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { systemClock } from '../ports/clock.js';
 import { sumOfSizes } from './level-files.js';
 import { syncFolder } from '../sync-folder.js';
 
-/** All files of a LevelDB except LOG, which every opening creates anew, and those that belong to them. */
+/**
+ * Matches a store's files, including our repair plan and log links. It excludes LOG, which every
+ * open recreates.
+ */
 const LEVELDB_FILE =
   /^(?:CURRENT|replacements|MANIFEST-\d+|\d+\.(?:ldb|sst|log|dbtmp)|\d+-\d+\.kept)$/;
 const SET_ASIDE = /^damaged-(\d{4}-\d\d-\d\d)T(\d\d)-(\d\d)-(\d\d\.\d{3}Z)-/;
 const REASON_NAME = 'reason.txt';
 const MAX_NAME_LENGTH = 100;
 /**
- * A file of this name marks the store of a data folder as damaged. If the store is being moved
- * aside, the file contains the target. LevelDB ignores files with unknown names.
+ * A file with this name marks the folder's store as damaged. If the store is being set aside, the
+ * file contains the name of the target subfolder. LevelDB ignores files with unknown names.
  */
 const MARK_NAME = 'log-damaged';
 
@@ -20,7 +27,7 @@ export async function isMarkedDamaged(folder: string): Promise<boolean> {
   return (await readMark(folder)) !== undefined;
 }
 
-/** The mark is on disk when this resolves. */
+/** Writes the damage marker, and syncs it to disk. */
 export async function markDamaged(folder: string, movedTo = ''): Promise<void> {
   await writeFile(join(folder, MARK_NAME), movedTo, { flush: true });
   await syncFolder(folder);
@@ -31,20 +38,20 @@ export async function unmarkDamaged(folder: string): Promise<void> {
   await syncFolder(folder);
 }
 
-/** The size of the store in the folder, without stores that were set aside. */
+/** Returns the size in bytes of the folder's store, excluding stores that were set aside. */
 export async function levelBytes(folder: string): Promise<number> {
   return sumOfSizes(folder, await levelFiles(folder));
 }
 
 /**
- * Moves the files of a closed store into a subfolder, and returns its path. The name of the
- * subfolder says when and why. It is inside the data folder, because that may be a mount point.
+ * Moves the files of a closed store into a subfolder, and returns its path. The subfolder's name
+ * gives the time and the reason. It is inside the data folder, because that may be a mount point.
  *
- * The process may die between two files. So the store is marked as damaged before the first file
- * is moved, and the next call continues an unfinished move.
+ * The process may die partway through. The store is therefore marked as damaged before the first
+ * file is moved, and the next call resumes an unfinished move.
  */
 export async function moveAside(folder: string, failure: string): Promise<string> {
-  // Keep only the message of LevelDB itself, which comes last.
+  // Keep only LevelDB's own message, which comes last.
   const reason = failure.replace(/^.*(?:Corruption|IO error): /s, '');
   const files = await levelFiles(folder);
   const unfinished = (await readMark(folder)) ?? '';
@@ -65,13 +72,15 @@ export async function moveAside(folder: string, failure: string): Promise<string
   return path;
 }
 
-/** Replaces the closed store by the one that was set aside last. False if there is none. */
+/**
+ * Replaces the closed store with the one that was set aside last. Returns false if there is none.
+ */
 export async function moveBack(folder: string): Promise<boolean> {
   const last = (await listSetAside(folder)).at(-1)?.folder;
   if (last === undefined) return false;
   await markDamaged(folder);
   for (const name of await levelFiles(folder)) await rm(join(folder, name));
-  // The files keep their old names until all are back, so that an interruption loses none.
+  // Link or copy the files instead of moving them, so that an interruption loses none.
   for (const name of await levelFiles(last))
     await link(join(last, name), join(folder, name)).catch(() =>
       copyFile(join(last, name), join(folder, name)),
@@ -85,7 +94,7 @@ async function levelFiles(folder: string): Promise<string[]> {
   return (await readdir(folder)).filter((name) => LEVELDB_FILE.test(name));
 }
 
-/** The damaged stores that are kept in the folder for people to inspect, oldest first. */
+/** Lists the damaged stores that were set aside in the folder, oldest first. */
 export async function listSetAside(folder: string) {
   const names = (await readdir(folder)).filter((name) => SET_ASIDE.test(name)).sort();
   return Promise.all(
@@ -109,6 +118,7 @@ async function readMark(folder: string): Promise<string | undefined> {
   });
 }
 
+/** Whether the folder exists and contains none of these files. */
 async function hasNoneOf(folder: string, files: readonly string[]): Promise<boolean> {
   const there = await readdir(folder).catch(() => undefined);
   return there !== undefined && !files.some((name) => there.includes(name));
@@ -116,7 +126,7 @@ async function hasNoneOf(folder: string, files: readonly string[]): Promise<bool
 
 function folderNameOf(reason: string): string {
   const time = new Date(systemClock.wallMs()).toISOString().replaceAll(':', '-');
-  // LevelDB names files with their folders. Leave the folders out.
+  // LevelDB's messages contain full paths. Keep only the file names.
   const why = reason
     .replaceAll(/\S*\//g, '')
     .toLowerCase()

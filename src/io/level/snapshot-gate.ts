@@ -1,30 +1,31 @@
 /**
- * Keeps LevelDB 1.20 from answering `get` with an overwritten or removed entry (google/leveldb
- * issue 320).
+ * Orders a store's writes after its earlier point reads, to work around a bug in LevelDB 1.20 that
+ * lets `get` return an overwritten or deleted entry (google/leveldb issue 320).
  *
- * A compaction keeps an old version of a key if an open snapshot is older than the next version. It
- * may then end a table between the two, and later move the table with the newer one to a deeper
- * level. `get` stops at the first level that has the key, and so finds the older one.
+ * A compaction keeps an old version of a key if an open snapshot predates the next version. It may
+ * then split the two versions across tables, and later move the table with the newer one to a
+ * deeper level. `get` stops at the first level that has the key, and so finds the older version.
  *
- * The rule that prevents this: **no table ever holds a write that is newer than an open snapshot.**
- * Every compaction then keeps one version of each key, and has nothing to split. The rule holds
- * because:
+ * This invariant prevents the bug: **no table ever holds a write that is newer than an open
+ * snapshot.** Every compaction then keeps one version of each key, and has nothing to split. The
+ * invariant holds because:
  *
- * 1. A write stays in the memtable until LevelDB begins a new one. It does that only at the start
- *    of a later write or manual compaction. Both go through {@link write}.
- * 2. They begin one at a time, and only after all point reads have ended that began before the
- *    previous one ended. A read that began later has a snapshot that includes that write.
+ * 1. A write stays in the memtable until LevelDB starts a new memtable, which it does only at the
+ *    start of a later write or manual compaction. Both go through {@link write}.
+ * 2. Those operations run one at a time. Each waits for the point reads that were in flight when
+ *    the previous one finished. Any later read has a snapshot that includes the previous write.
  * 3. An iterator releases its snapshot before any other code runs (level-cursor.ts), so no write
- *    begins meanwhile.
+ *    can start while that snapshot is open.
  *
- * Reads never wait. A write seldom does, since the reads it waits for had a head start.
- * test/unit/io/stale-reads.test.ts checks what this assumes of the library.
+ * Reads never wait. Writes seldom do, because the reads that they wait for started earlier.
+ * test/unit/io/stale-reads.test.ts checks these assumptions about the library.
  */
 export class SnapshotGate {
   readonly #reads = new Set<Promise<unknown>>();
+  /** Resolves when the next write may start. */
   #turn: Promise<unknown> = Promise.resolve();
 
-  /** Notes a point read that has just begun. It holds a snapshot until it ends. */
+  /** Tracks a point read that has just started. The read holds a snapshot until it finishes. */
   async read<T>(reading: Promise<T>): Promise<T> {
     this.#reads.add(reading);
     try {
@@ -34,7 +35,7 @@ export class SnapshotGate {
     }
   }
 
-  /** Runs `work` when the memtable may become a table. */
+  /** Runs `work` once it is safe for LevelDB to flush the memtable to a table. */
   write<T>(work: () => Promise<T>): Promise<T> {
     const written = this.#turn.then(work);
     this.#turn = written.then(this.#openReads, this.#openReads);

@@ -5,18 +5,23 @@ import { StoreError } from '../ports/store.js';
 import { sizeOf, bytesOf, type NumberedFile } from './level-files.js';
 import { badBlocksOf } from './level-table.js';
 
-// Every start checks all tables, because LevelDB takes damaged bytes for data, or dies of them. A
-// large store would start late, so it is checked while it serves. If that check finds damage, or the
-// process dies before it ends, the next start checks first.
+// Verifies the checksums of LevelDB's tables at every start, because LevelDB would return damaged
+// bytes as data, or crash on them.
+//
+// A small store is checked before it is opened. That would delay a large store too long, so it is
+// checked in the background while the node serves. If the background check finds damage, or the
+// process dies before it finishes, the next start checks the store before opening it.
 
-/** Checking this much takes about half a second. */
+/**
+ * The largest store that is always checked before opening. Checking it takes about half a second.
+ */
 const SMALL_STORE_BYTES = 256 * 1024 * 1024;
-/** Marks a store whose check has found damage, or has not ended yet. */
+/** A file with this name marks a store whose check has found damage or has not finished. */
 const SUSPECT_NAME = 'check-tables';
 
 /**
- * Checks the tables of a closed store, unless that can be left until it is open. Returns whether it
- * has. Rejects with a StoreError `corrupt` if one is damaged.
+ * Checks the tables of a closed store and returns true, or returns false if the check can be left
+ * to run in the background. Rejects with a `corrupt` StoreError if a table is damaged.
  */
 export async function checkBeforeOpening(
   folder: string,
@@ -39,19 +44,21 @@ export async function checkBeforeOpening(
   return true;
 }
 
-/** What is wrong with this table, if anything. */
+/**
+ * Returns a description of the table's damage, or undefined if it is intact or no longer exists.
+ */
 export async function checkTable(folder: string, name: string): Promise<string | undefined> {
   try {
     const [bad] = await badBlocksOf(join(folder, name));
     return bad && `table ${name}: ${bad.problem}`;
   } catch (error) {
-    // A compaction has replaced it.
+    // A compaction has replaced the table.
     if ((error as NodeJS.ErrnoException).code === 'ENOENT') return undefined;
     throw error;
   }
 }
 
-/** Whether the next start must check all tables first. On a disk that takes no writes, nothing changes. */
+/** Sets whether the next start must check all tables before opening. Write errors are ignored. */
 export async function markSuspect(folder: string, isSuspect: boolean): Promise<void> {
   const path = join(folder, SUSPECT_NAME);
   await (isSuspect ? writeFile(path, '') : rm(path, { force: true })).catch(() => {});

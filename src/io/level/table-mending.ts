@@ -20,25 +20,33 @@ import { sizesIn } from './level-parts.js';
 import { badBlocksOf, replaceBadBlocks, visitBlocks } from './level-table.js';
 import type { Block, Bounds } from './level-table.js';
 
-// A bad block cannot stay: LevelDB would take its bytes for data, or stop compacting. But without
-// it, the older entries below it would show. So a store is mended in three steps:
+// Repairs a closed LevelDB store whose tables have blocks that fail their checksums and cannot be
+// corrected. A bad block cannot stay, because LevelDB would return its bytes as data or stop
+// compacting. Simply dropping it would expose older versions of its keys. A repair therefore has
+// three steps:
 //
-// 1. The bad blocks are made unreadable. A read then fails exactly if it needs one of them: no newer
-//    table has the key, and the block's Bloom filter does not deny it.
-// 2. The owner of the store finds out what is lost, and says what to write in its place. That is noted
-//    in a file, because LevelDB may take no writes in this state.
-// 3. The blocks are emptied. The next opening writes what was noted, before anything is read.
+// 1. The bad blocks are made unreadable. A read then fails exactly when it needs one of them: no
+//    newer table has the key, and the block's Bloom filter does not rule it out.
+// 2. The replica works out which entries are lost, and returns what to write in their place. This
+//    repair plan is saved to a file, because LevelDB may reject writes in this state.
+// 3. The blocks are emptied. The next open applies the plan before anything is read.
 //
-// After a crash, the next start finds the bad blocks again, or the note, or both.
+// After a crash, the next start finds the bad blocks again, or the plan, or both.
 
 const NOTE_NAME = 'replacements';
-/** Bounds the memory for values that are read to be written again. */
+/** Limits the memory for existing values that are read in order to be rewritten with a prefix. */
 const BATCH_BYTES = 4 * 1024 * 1024;
 
-/** Replacements, with keys and values in hex. The last one of a key counts. */
+/**
+ * The entries to write, with keys and values in hex. An entry without a value deletes its key, and
+ * `prepend` adds the value in front of the existing one. The last entry for a key wins.
+ */
 type Note = [key: string, value?: string, mode?: 'prepend' | 'put'][];
 
-/** Mends a closed store, as `StoreOpener.mend` describes. */
+/**
+ * Repairs a closed store, and returns false if it has no bad blocks. See
+ * `StoreOpener.repairBlocks`.
+ */
 export async function mendTables(
   folder: string,
   tables: readonly LiveTable[],
@@ -72,18 +80,23 @@ export async function mendTables(
     await database.close();
   }
   const path = join(folder, NOTE_NAME);
-  // What an interrupted mending has noted comes last, and wins: some of its blocks may be empty by now.
+  // The plan of an interrupted repair comes last and wins, because some of its blocks may already
+  // have been emptied.
   const all = note.concat(await readNote(folder));
   await writeFile(`${path}.new`, JSON.stringify(all), { flush: true });
   await rename(`${path}.new`, path);
   await syncFolder(folder);
-  // LevelDB has kept the damaged tables, unless only their filters were bad.
+  // The damaged tables still exist, except that LevelDB may have compacted those with only a bad
+  // filter.
   for (const { path: table, bad } of damaged)
     if ((await sizeOf(table)) !== undefined) await replaceBadBlocks(table, bad, 'empty');
   return true;
 }
 
-/** Ends a mending, in a store that has just been opened. */
+/**
+ * Applies and deletes the saved repair plan, if there is one. Call this right after opening the
+ * store.
+ */
 export async function writeReplacements(folder: string, database: Database): Promise<void> {
   const note = await readNote(folder);
   if (note.length === 0) return;
@@ -100,7 +113,7 @@ export async function writeReplacements(folder: string, database: Database): Pro
     [batch, bytes] = [database.batch(), 0];
   }
   await batch.write({ sync: true });
-  // LevelDB may have begun a new log, and does not sync its name.
+  // LevelDB may have started a new log, and does not sync the folder.
   await syncFolder(folder);
   await rm(join(folder, NOTE_NAME));
   await syncFolder(folder);
@@ -115,7 +128,10 @@ async function readNote(folder: string): Promise<Note> {
   }
 }
 
-/** An opening turns the logs into tables, so the tables have all keys. */
+/**
+ * Creates the reader with which the replica inspects the damaged store. Opening a store turns its
+ * logs into tables, so the tables contain all keys.
+ */
 function readerOf(folder: string, database: Database): Omit<Damage, 'blocks'> {
   let listing: string;
   do {

@@ -1,40 +1,51 @@
+// Implements `Store.compact` for LevelDB, which reclaims the space of deleted and overwritten
+// entries while the node is serving.
+
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import { sleep, systemTimers } from '../ports/timers.js';
 import { tablesIn, type Table } from './level-parts.js';
 
-/** LevelDB merges a table down after this many reads in vain: one for each 16 KiB, and at least 100. */
+/**
+ * LevelDB compacts a table once enough reads have searched it without finding their key: one miss
+ * per 16 KiB of the table, and at least 100.
+ */
 const BYTES_FOR_A_MISS = 16_384;
 const LEAST_MISSES = 100;
 const LOOK_MS = 10;
-/** A step returns after a second, so that a node can stop. */
+/** A step waits for at most about a second, so that it does not delay a node's shutdown. */
 const LOOKS_PER_STEP = 100;
 /**
- * New tables may keep coming on top of a key, and after a failure LevelDB merges nothing. So a key
- * is left after this many steps. They are enough for all levels of a slow disk.
+ * A key is skipped after this many steps, because new tables may keep covering it, and because
+ * LevelDB stops compacting after a failure. The limit is enough for all levels on a slow disk.
  */
 const STEPS_PER_KEY = 64;
 
 export interface MergedStore {
-  /** LevelDB's property `leveldb.sstables`. Throws if the store is closed. */
+  /** Returns LevelDB's property `leveldb.sstables`. Throws if the store is closed. */
   listing(): string;
   getMany(keys: readonly Uint8Array[]): Promise<unknown>;
 }
 
 /**
- * Has LevelDB merge the tables that overlap, which drops deleted and overwritten entries.
+ * Makes LevelDB merge overlapping tables, which drops deleted and overwritten entries.
  *
- * `compactRange` would do that, but if a sync fails while it runs, LevelDB 1.20 follows a null
- * pointer (`manual_compaction_` in db_impl.cc). The compactions that LevelDB begins by itself have no
- * such defect. It begins one when reads have often searched a table in vain, and gone on to a deeper
- * one. So this makes such reads, of a key that lies in the range of both.
+ * `compactRange` would do this too, but if a sync fails while it runs, LevelDB 1.20 dereferences a
+ * null pointer (`manual_compaction_` in db_impl.cc). Automatic compactions do not have this bug.
+ * LevelDB starts one when many reads have missed in a table and continued to a deeper one. This
+ * class triggers that by repeatedly reading an absent key that lies within the ranges of both
+ * tables.
  */
 export class TableMerger {
+  /** The key of the previous step, and how many consecutive steps have used it. */
   #key: Uint8Array | undefined;
   #steps = 0;
 
   constructor(private readonly store: MergedStore) {}
 
-  /** Merges one table, or waits for that. Returns where to go on; undefined if nothing overlaps. */
+  /**
+   * Triggers the merge of one table, and waits briefly for it. Returns the `from` for the next
+   * step, or undefined if no more tables overlap.
+   */
   async step(from: Uint8Array): Promise<Uint8Array | undefined> {
     const listing = this.store.listing();
     const overlap = firstOverlap(tablesIn(listing), from);
@@ -53,15 +64,17 @@ export class TableMerger {
 }
 
 interface Overlap {
-  /** A key that is almost surely not stored. */
+  /** A key within the overlap that is almost certainly not stored. */
   readonly key: Uint8Array;
   /** The table that a read of the key searches first. */
   readonly top: Table;
-  /** From here on, the deepest table of the key no longer matters. */
+  /**
+   * The key just past the deepest overlapping table, where merging resumes if this key is skipped.
+   */
   readonly end: Uint8Array;
 }
 
-/** The first place from `from` on that lies in the range of two tables. */
+/** Finds the first key at or after `from` that lies within the ranges of at least two tables. */
 function firstOverlap(tables: readonly Table[], from: Uint8Array): Overlap | undefined {
   const starts = tables.map(({ first }) => Buffer.concat([first, UNUSED_SUFFIX]));
   const keys = [from, ...starts.filter((key) => compareKeys(key, from) > 0).sort(compareKeys)];
@@ -75,5 +88,5 @@ function firstOverlap(tables: readonly Table[], from: Uint8Array): Overlap | und
   return undefined;
 }
 
-/** Sorts before nearly all other suffixes, and few keys end so. */
+/** Appended to a table's first key, this gives a slightly higher key that is unlikely to exist. */
 const UNUSED_SUFFIX = Buffer.alloc(9);

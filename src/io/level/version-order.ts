@@ -8,20 +8,28 @@ import { currentManifest, rangesOfTables } from './level-manifest.js';
 import { FIRST_KEY, LAST_KEY, nextPart } from './level-parts.js';
 import { levelBytes } from './set-aside.js';
 
-// `get` is right only if newer versions of a key lie above older ones. That may not be so in a store
-// that was used without snapshot-gate.ts, or salvaged: LevelDB's repair puts all tables into one
-// level, whatever their age. Iterators go by sequence numbers, and are right in any case.
+// A one-time compaction that makes LevelDB's `get` reliable. It runs when a store is opened without
+// a valid marker file.
+//
+// `get` is correct only if the store is *ordered*: newer versions of a key are in shallower levels
+// than older ones. That may not hold if the store was used without snapshot-gate.ts, or was
+// salvaged, because LevelDB's repair puts all tables into one level regardless of their age.
+// Iterators compare sequence numbers, so they are always correct.
 
 /**
- * A file of this name holds the name of the manifest of the last opening with all versions in
- * order. Any other program that opens the store begins a new manifest, and so voids it.
+ * The marker file. It holds the name of the manifest from the last time that the store was open and
+ * ordered. Any other program that opens the store starts a new manifest, which invalidates the
+ * marker.
  */
 const MARK_NAME = 'versions-ordered';
 const PARTS_PER_LOG_LINE = 16;
-/** A power failure can leave holes in a log that was not synced, and those count as damage. */
+/**
+ * Writes are synced, because a power failure can leave holes in an unsynced log, which count as
+ * damage.
+ */
 const SYNC = { sync: true };
 
-/** The store must be closed. */
+/** Whether the store has a valid marker. The store must be closed. */
 export async function isMarkedOrdered(folder: string): Promise<boolean> {
   try {
     return (await readFile(join(folder, MARK_NAME), 'latin1')) === (await currentManifest(folder));
@@ -30,7 +38,10 @@ export async function isMarkedOrdered(folder: string): Promise<boolean> {
   }
 }
 
-/** The store must be open. Failing to mark it only costs time at the next opening. */
+/**
+ * Marks an open store as ordered. Write errors are ignored, because they only slow down the next
+ * open.
+ */
 export async function markOrdered(folder: string): Promise<void> {
   const manifest = await currentManifest(folder);
   await writeFile(join(folder, MARK_NAME), manifest, { flush: true }).catch(() => {});
@@ -41,8 +52,8 @@ export function unmarkOrdered(folder: string): Promise<void> {
 }
 
 /**
- * Puts the versions of all keys in order, in a store that has just been opened and is not in use.
- * It may be interrupted at any point. The next run finds little to do in the parts that were done.
+ * Orders the versions of all keys, in a store that has just been opened and is not yet in use. It
+ * is safe to interrupt, and the next run passes quickly over the key ranges that were finished.
  */
 export async function orderVersions(folder: string, database: Database, log: Log): Promise<void> {
   const tables = (): string => database.getProperty('leveldb.sstables');
@@ -52,8 +63,9 @@ export async function orderVersions(folder: string, database: Database, log: Log
     'compacting the data folder once, because it was salvaged or last opened by another release or program; the node serves when that is done',
   );
   await rewriteSplitKeys(folder, database);
-  // A compaction merges versions by sequence number, and so corrects their order. But LevelDB may
-  // move a newer one further down meanwhile. When nothing is left to do, the part is in one level.
+  // A compaction merges versions by sequence number, which corrects their order. However, LevelDB
+  // may move a newer version deeper meanwhile, so each key range is compacted until the tables stop
+  // changing. The range is then in a single level.
   let from: Uint8Array | undefined = FIRST_KEY;
   for (let part = 1; from !== undefined; part++) {
     const next: Uint8Array | undefined = nextPart(tables(), from);
@@ -61,7 +73,8 @@ export async function orderVersions(folder: string, database: Database, log: Log
       before = tables();
       await database.compactRange(from, next ?? LAST_KEY);
     }
-    // A compaction reports no error. After one, the next write fails with it.
+    // `compactRange` reports no errors, but the next write fails with them. This delete is that
+    // write.
     await database.del(LAST_KEY, SYNC);
     from = next;
     if (part % PARTS_PER_LOG_LINE === 0) {
@@ -73,9 +86,13 @@ export async function orderVersions(folder: string, database: Database, log: Log
 }
 
 /**
- * Compacting does not mend two cases. A key that ends one table and begins the next may stay split.
- * And a deletion that was split from its value may be dropped alone; that value begins a table.
- * Written again, such a key lies above all its versions.
+ * Fixes two cases that compaction does not:
+ *
+ * - A key that ends one table and begins the next may stay split across them.
+ * - A deletion marker that was split from its value may be dropped without that value, which begins
+ *   a table.
+ *
+ * Writing or deleting such a key again puts its current state above all its older versions.
  */
 async function rewriteSplitKeys(folder: string, database: Database): Promise<void> {
   const view = new LevelView(database);

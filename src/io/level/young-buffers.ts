@@ -1,21 +1,29 @@
+// Triggers minor (young generation) garbage collections while the store reads and writes large
+// values, to avoid V8's much more expensive full collections.
+
 import { getHeapStatistics, setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 
 const MIB = 1024 * 1024;
 /** Buffers are measured after this many bytes were read or written, so an idle node pays nothing. */
 const CHECK_EVERY_BYTES = MIB;
-/** With less, more buffers would outlive two collections, and only a full one would free them. */
+/**
+ * Buffer growth that triggers a collection. With a lower value, more buffers would survive two
+ * minor collections, and only a full one could then free them.
+ */
 const MAX_GROWTH_BYTES = 8 * MIB;
 
 let collect: ((options: { type: 'minor' }) => void) | undefined;
 let uncheckedBytes = 0;
+/** The lowest buffer memory measured since the last collection. */
 let leastBytes = Infinity;
 
 /**
- * V8 collects the young generation when its objects fill it, or its buffers reach 32 MiB. Requests
- * with values of several KiB make few objects, and their dead buffers reach the limit of the heap
- * first. That starts a full collection, which costs many times as much. From this call on, the
- * young generation is collected before that. Only for a process that runs nothing but a node.
+ * Enables the minor collections. Call this only in a process that runs nothing but a node.
+ *
+ * V8 collects the young generation when objects fill it, or when its buffers reach 32 MiB. Requests
+ * with values of several KiB create few objects, so their dead buffers reach the heap's limit
+ * first. That starts a full collection, which costs many times as much.
  */
 export function collectYoungBuffers(): void {
   setFlagsFromString('--expose-gc');
@@ -23,7 +31,7 @@ export function collectYoungBuffers(): void {
   collect = runInNewContext('globalThis.gc') as typeof collect;
 }
 
-/** Call this with the bytes of each write to the store, and each read by key. */
+/** Counts the bytes of a store write or point read, and runs a minor collection if one is due. */
 export function countStoreBytes(bytes: number): void {
   uncheckedBytes += bytes;
   if (uncheckedBytes < CHECK_EVERY_BYTES) return;

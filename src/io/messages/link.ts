@@ -1,3 +1,10 @@
+// The interface through which the SDK calls a node (a *link*), with its requests and responses.
+// wire/ implements it over gRPC, and the simulation implements it in memory.
+//
+// A *record* is the stored form of a key: checksum, version, flags and value. Its *header* is the
+// first 25 bytes, and its *head* is the header plus any expiry and last-change fields. A *stamp* is
+// the version that the SDK gave a write, from its hybrid logical clock.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import { GUARDED_ACCEPTS } from '../../core/paxos/guard.js';
@@ -8,50 +15,63 @@ import type { Member } from '../../core/cluster/placement.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
 
-/** What an attempt to connect waits for: the addresses of a name, a TCP connection, or the node. */
+/**
+ * What a connection attempt is waiting for: the DNS lookup, the TCP connection, or the node's
+ * greeting.
+ */
 export type ConnectStep = 'lookup' | 'dial' | 'greeting';
 
-/** A node, as the SDK sees it. One channel carries many calls at once. */
+/**
+ * The SDK's connection to one node. It multiplexes many calls over one stream, called a channel.
+ */
 export interface Link {
-  /** `host:port`. */
+  /** The node's address, as `host:port`. */
   readonly endpoint: string;
-  /** What the node said when the channel opened; undefined while the channel is not open. */
+  /** The node's greeting, or undefined while the channel is not open. */
   readonly welcome: Welcome | undefined;
-  /** Whether a large frame is moving over a slow link, so that answers are late for that reason. */
+  /** Whether a large message is in transit on a slow connection, which explains late responses. */
   readonly isTransferring?: boolean | undefined;
-  /** What its latest attempt to connect is waiting for. */
+  /** What the latest connection attempt is waiting for. */
   readonly step?: ConnectStep | undefined;
   /**
-   * Sends the call, together with others from the same turn of the event loop. `call.onAnswer` is
-   * called exactly once, and never before this returns.
+   * Sends the call, batched with others from the same event loop turn. `call.onResponse` is called
+   * exactly once, and never before this method returns.
    */
   send(call: NodeCall): void;
   /**
-   * Tells the node that the client no longer waits. `onAnswer` gets CANCELLED, unless an answer
-   * was already on its way.
+   * Tells the node that the client has stopped waiting. `onResponse` receives CANCELLED, unless a
+   * response was already in flight.
    */
   cancel(call: NodeCall): void;
-  /** If `signal` is aborted, the node is told, and the result is CANCELLED. */
+  /**
+   * Requests one page of results. Aborting `signal` notifies the node, and the result is CANCELLED.
+   */
   page(request: PageRequest, signal?: CallSignal): Promise<PageAnswer>;
   ping(timeoutMs: number): Promise<NodePong | NodeFailure>;
   /** Waits up to `graceMs` for the calls in flight, then closes the channel. */
   close(graceMs: number): Promise<void>;
 }
 
-/** The SDK's only way to the network, so that the simulation can replace it. */
+/**
+ * Opens links. This is the SDK's only access to the network, so that the simulation can replace it.
+ */
 export interface Linker {
   /**
-   * Connects, and reconnects until the link is closed. `onState` is called after every change.
+   * Connects to a node, and keeps reconnecting until the link is closed. `onState` is called after
+   * every state change.
    *
-   * On each connect, the node is first told the expected cluster identity, if it is known. A node
-   * of another cluster then refuses the connection.
+   * Each connection starts by sending the expected cluster identity, if it is known, so that a node
+   * of another cluster refuses the connection.
    */
   open(endpoint: string, onState: (state: LinkState) => void, clusterIdentity?: () => string): Link;
 }
 
 export type LinkState =
   | { readonly kind: 'open'; readonly welcome: Welcome; readonly roundTripMs: number }
-  /** `fatal`: the node has another cluster or protocol, so there is no further attempt. */
+  /**
+   * If `fatal` is set, the node has a different cluster or protocol, and the link does not
+   * reconnect.
+   */
   | {
       readonly kind: 'closed';
       readonly code: ErrorCode;
@@ -59,7 +79,7 @@ export type LinkState =
       readonly fatal: boolean;
     };
 
-/** Features that this release has, and that the first release of its protocol did not have. */
+/** The features that this release supports beyond the first release of its protocol version. */
 export const KNOWS: readonly string[] = [
   'access',
   'add',
@@ -74,12 +94,18 @@ export const KNOWS: readonly string[] = [
   GUARDED_ACCEPTS,
 ];
 
-/** What a node tells a client that connects: enough to find all nodes and each key's replicas. */
+/**
+ * A node's greeting to a client. It has enough information to find all nodes and each key's
+ * replicas.
+ */
 export interface Welcome extends ClusterFacts {
   readonly nodeId: string;
+  /** The version of the node's member list. */
   readonly placementVersion: number;
   readonly wallMs: number;
+  /** Whether the node refuses to coordinate writes because its clock is wrong. */
   readonly quarantined: boolean;
+  /** How far ahead of the node's clock the version of a write may be. */
   readonly maxDriftMs: number;
   readonly maxKeyBytes: number;
   readonly maxValueBytes: number;
@@ -88,50 +114,63 @@ export interface Welcome extends ClusterFacts {
 /** The configuration that all nodes of a cluster must share. */
 export interface ClusterFacts {
   readonly clusterName: string;
-  /** Derived from name, member list and replication factor. */
+  /** An id derived from the cluster's name, member list and replication factor. */
   readonly clusterId: string;
-  /** Drawn at random at the cluster's first start: 32 hexadecimal characters. Empty: unknown. */
+  /**
+   * A random id of 32 hex digits, generated when the cluster first starts. Empty if it is unknown.
+   */
   readonly clusterIdentity?: string;
   readonly members: readonly Member[];
   readonly replicationFactor: number;
-  /** The features of the node, named as in {@link KNOWS}. Absent: none. */
+  /** The features that the node supports, named as in {@link KNOWN_FEATURES}. Absent means none. */
   readonly knows?: readonly string[];
-  /** The features that a node must know to work with this one. Absent: none. */
+  /** The features that another node must support to work with this one. Absent means none. */
   readonly needs?: readonly string[];
 }
 
 /**
- * A delete is a put of a tombstone, and the record of a commit is a transaction. `outcome` asks
- * what became of a put at LINEARIZABLE, and `commit-outcome` what became of a commit.
+ * The kinds of single-key and transaction calls. A delete is a `put` of a tombstone, and the record
+ * of a `commit` is an encoded transaction. `outcome` queries whether a LINEARIZABLE put took
+ * effect, and `commit-outcome` does the same for a commit.
  */
 export type CallKind = 'get' | 'put' | 'commit' | 'outcome' | 'commit-outcome';
 
-/** The name of the call in metrics, logs and spans. */
+/** Returns the name under which a kind of call appears in metrics, logs and spans. */
 export function operationName(kind: string): string {
   return kind === 'commit-outcome' ? 'commit' : kind;
 }
 
 /**
- * The options that few requests set, with their defaults. Each has the name and the default of its
- * field of `Call` in the proto. The compiler checks the codec against this table.
+ * The options that few requests set, with their defaults. Each has the same name and default as a
+ * field of `Call` in quorate.proto. The compiler checks the codec against this table.
  */
 const RARE_DEFAULTS = {
-  /** For a put at LINEARIZABLE: adds this to the key's counter. Needs the feature `add`. */
+  /** For a LINEARIZABLE put: the amount to add to the key's counter. Requires the feature `add`. */
   add: 0,
   /**
-   * In place of `add`: also gives the record's time to live to a counter that has no expiry. Needs
-   * the feature `add-with-ttl`.
+   * Replaces `add`, and also applies the record's TTL to a counter that has no expiry. Requires the
+   * feature `add-with-ttl`.
    */
   addWithTtl: 0,
-  /** For a put at LINEARIZABLE: see SERIAL in `core/paxos/dedup-table.ts`. */
+  /**
+   * For a LINEARIZABLE put: the client has no other put with this flag in flight for the key, so
+   * the key can forget the result of its previous one. See SERIAL in `core/paxos/dedup-table.ts`.
+   */
   inTurn: false,
-  /** For a get at LINEARIZABLE: whether to return {@link NodeAnswer.lockAgeMs}. */
+  /** For a LINEARIZABLE get: whether to return {@link NodeResponse.lockAgeMs}. */
   lockAge: false,
-  /** For a write with a time to live: how far its stamp may be behind the node's clock. 0: any. */
+  /**
+   * For a write with a TTL: how far its stamp may lag behind the node's clock. 0 means no limit.
+   */
   maxLagMs: 0,
-  /** For a put at LINEARIZABLE: how much older its writer's oldest open request for the key is. */
+  /**
+   * For a LINEARIZABLE put: how much older the client's oldest unfinished request for the key is.
+   * The key retains the results of requests from that time on, for their retries.
+   */
   openMs: 0,
-  /** For a get by which the SDK tests a node. No metric or list of requests has it. */
+  /**
+   * Marks a get that the SDK sends to test a node. It is excluded from metrics and request lists.
+   */
   probe: false,
 };
 
@@ -142,20 +181,26 @@ export const RARE_OPTIONS = Object.keys(RARE_DEFAULTS) as readonly (keyof RareOp
 /** The options of a request, besides its key and record. Requests may share one such object. */
 export interface CallOptions extends RareOptions {
   readonly level: Consistency;
-  /** The zone whose replicas count for the local levels. */
+  /** The zone whose replicas count for LOCAL_ONE and LOCAL_QUORUM. */
   readonly zone: string;
+  /** Whether to return a receipt, which lists how each replica responded. */
   readonly receipt: boolean;
-  /** For a get: the lowest acceptable version, 16 bytes, or empty. */
+  /** For a get: the lowest acceptable version (16 bytes), or empty. */
   readonly minVersion: Uint8Array;
-  /** For `outcome` and `commit-outcome`: the request in question, 16 bytes. Otherwise empty. */
+  /**
+   * For `outcome` and `commit-outcome`: the id of the request to look up (16 bytes). Otherwise
+   * empty.
+   */
   readonly requestId: Uint8Array;
-  /** For a compare-and-set: what it expects (`core/paxos/expectation.ts`). Otherwise empty. */
+  /**
+   * For a compare-and-set: the encoded expectation (`core/paxos/expectation.ts`). Otherwise empty.
+   */
   readonly expect: Uint8Array;
   /** The W3C trace parent, 25 bytes. Empty if there is none. */
   readonly traceparent: Uint8Array;
 }
 
-/** The options of a request that sets only its level. */
+/** The options of a request that sets only its consistency level. */
 export const PLAIN: Omit<CallOptions, 'level'> = Object.freeze({
   zone: '',
   receipt: false,
@@ -167,22 +212,22 @@ export const PLAIN: Omit<CallOptions, 'level'> = Object.freeze({
 });
 
 /**
- * One attempt to send one request to one node. To save allocations, the SDK's own attempt object
- * is the call, and there are no closures.
+ * One attempt to send one request to one node. To avoid allocating closures, the SDK's own attempt
+ * object implements this interface.
  */
 export interface NodeCall {
   readonly kind: CallKind;
   readonly key: Uint8Array;
   /**
-   * For a put: the record, which the SDK encoded once. Otherwise empty. At LINEARIZABLE the
-   * version of this record is the id of the request, the same in all its attempts. The stored
-   * record gets a higher version.
+   * For a put: the record, which the SDK encodes once for all attempts. Empty for a get. At
+   * LINEARIZABLE, the record's version serves as the request id, and the stored record gets a
+   * higher version.
    */
   readonly record: Uint8Array;
   readonly options: CallOptions;
   /**
-   * For a put: whether no earlier attempt has taken effect, or still can. Only then may the write
-   * be placed above a version that a wrong clock has stamped ahead of it.
+   * For a put: true if no earlier attempt has taken effect or still can. Only then may the
+   * coordinator raise the write's version above one that a faulty clock has set in the future.
    */
   readonly fresh: boolean;
   readonly timeoutMs: number;
@@ -190,42 +235,43 @@ export interface NodeCall {
 }
 
 export interface NodeAnswer {
-  /** Undefined if the call succeeded. */
+  /** The error code, or undefined if the call succeeded. */
   readonly code: ErrorCode | undefined;
+  /** Whether a failed call may have taken effect. */
   readonly outcome: Outcome;
   readonly message: string;
   /**
-   * For a get: the newest record, which may be a tombstone; undefined if the key is absent. If the
-   * record has expired by the coordinator's clock, this is a tombstone with its version
-   * (`core/records/expiry.ts`). For a compare-and-set that lost: the record that it found. The
-   * receiver may keep these bytes.
+   * For a get: the newest record, which may be a tombstone, or undefined if the key is absent. A
+   * record that has expired by the coordinator's clock is returned as a tombstone with the same
+   * version (`core/records/expiry.ts`). For a compare-and-set whose comparison failed: the record
+   * that it found. The receiver may retain these bytes.
    */
   readonly record: Uint8Array | undefined;
-  /** Set on a failure that the link made itself, without having sent the call. */
+  /** Set if the link failed the call itself, without sending it. */
   readonly isUnsent?: true;
-  /** For a put that lost: the header of the newer record. */
+  /** For a put that is shadowed (hidden) by a newer record: the header of that record. */
   readonly shadow: Uint8Array | undefined;
   readonly receipt: Receipt | undefined;
-  /** For a put at LINEARIZABLE and for an outcome: what became of the request. */
+  /** For a LINEARIZABLE put or an outcome query: what happened to the request. */
   readonly result?: AnsweredCode;
   /**
-   * A version of 16 bytes.
+   * A 16-byte version, whose meaning depends on the call:
    *
-   * - With `result`: the version, as users see it, of the change that took effect or was found.
-   *   Absent if nothing was found.
-   * - For any other put: the version at which it took effect, if that is not its stamp.
-   * - For a request that was refused because its answer may have been forgotten: a new id must be
-   *   above this.
+   * - With `result`: the user-visible version of the change that took effect or was found. It is
+   *   absent if nothing was found.
+   * - For any other put: the version at which it took effect, if that differs from its stamp.
+   * - For a request that was rejected because its result may have been forgotten: the version that
+   *   a new request id must exceed.
    */
   readonly version?: Uint8Array;
   /**
-   * For a lock, if a get asked for it or a compare-and-set lost: for how long, at least, a replica
-   * has had the last change of the lock on disk. Absent if unknown.
+   * A lower bound on how long a replica has had a lock's last change on disk. It is returned if a
+   * get requested it or a compare-and-set failed, and is absent if unknown.
    */
   readonly lockAgeMs?: number;
 }
 
-/** The shared answer when there is nothing to add: a put has succeeded, or a key is absent. */
+/** The shared response for a success without data: a put was stored, or a get found no key. */
 export const SUCCEEDED: NodeAnswer = Object.freeze({
   code: undefined,
   outcome: 'none',
@@ -235,10 +281,13 @@ export const SUCCEEDED: NodeAnswer = Object.freeze({
   receipt: undefined,
 });
 
-/** The calls that are answered with a {@link NodePage}. */
+/** The calls whose response is a {@link NodePage}. */
 export type PageRequest = NodeScan | NodeWatch | NodeGroupPoll | NodeSnapshot | NodeLockWait;
 
-/** A call about the keys from `gte`, inclusive, to `lt`, exclusive. An empty `lt` has no end. */
+/**
+ * A call for the keys from `gte` (inclusive) to `lt` (exclusive). An empty `lt` means no upper
+ * bound.
+ */
 export interface RangeCall extends Pick<CallOptions, 'level' | 'zone' | 'traceparent'> {
   readonly timeoutMs: number;
   readonly gte: Uint8Array;
@@ -246,104 +295,143 @@ export interface RangeCall extends Pick<CallOptions, 'level' | 'zone' | 'tracepa
   readonly reverse: boolean;
   readonly limit: number;
   readonly keysOnly: boolean;
-  /** The token of the previous page, or empty. It is valid only for the same cluster and range. */
+  /**
+   * The previous page's continuation token, or empty. It is valid only for the same cluster and
+   * range.
+   */
   readonly token: Uint8Array;
 }
 
 export interface NodeScan extends RangeCall {
   readonly kind: 'scan';
-  /** The page needs only its newest and its last entry. Nodes before 0.6.0 send all of them. */
+  /**
+   * Requests only the page's newest and last entries, and a count of the rest. Nodes before 0.6.0
+   * send all entries.
+   */
   readonly countOnly?: boolean;
 }
 
+/** Creates, reads or releases a snapshot of the whole cluster, for a backup. */
 export interface NodeSnapshot extends RangeCall {
   readonly kind: 'snapshot';
-  /** `hold` and `let-go` take no range, and are answered by a page without keys. */
+  /**
+   * `page` reads the snapshot, `hold` creates or renews it, and `let-go` releases it. The last two
+   * take no range, and return a page without keys.
+   */
   readonly step: 'page' | 'hold' | 'let-go';
-  /** For `hold`, 0 asks for a new snapshot, and any other moment keeps one for longer. */
+  /** The snapshot's timestamp, which identifies it. For `hold`, 0 creates a new snapshot. */
   readonly momentMs: number;
-  /** Records that last changed up to this time come as heads. */
+  /**
+   * Records that last changed at or before this time are returned as heads, without their values.
+   */
   readonly valuesAfterMs: number;
-  /** For `let-go`: a backup of all keys was completed. Nodes before 0.6.0 ignore this. */
+  /** For `let-go`: whether a backup of all keys was completed. Nodes before 0.6.0 ignore this. */
   readonly isBackedUp?: boolean;
-  /** That backup has no roles and revocations. Nodes before 0.7.0 ignore this. */
+  /** Whether that backup omits roles and revocations. Nodes before 0.7.0 ignore this. */
   readonly lacksRoles?: boolean;
 }
 
-/** Waits in the queue of the lock `gte`. `token` is a ticket (`core/watch/lock-ticket.ts`). */
+/**
+ * Waits in the queue of the lock whose key is `gte`. `token` is a ticket
+ * (`core/watch/lock-ticket.ts`).
+ */
 export interface NodeLockWait extends RangeCall {
   readonly kind: 'lock-wait';
   readonly waitMs: number;
 }
 
-/** Asks for the changes since `token`, which is a resume token. */
+/** Polls for the changes since `token`, which is a resume token. */
 export interface NodeWatch extends RangeCall {
   readonly kind: 'watch';
-  /** For a watch that has not begun: leaves out the keys that are there. */
+  /** For a new watch: whether to omit the keys that already exist. */
   readonly fromNow: boolean;
   /** How long to wait if nothing has changed. */
   readonly waitMs: number;
-  /** Only keys of these partitions, which the node must have. Empty: all. */
+  /** A bitmap of the partitions to watch, all of which the node must store. Empty means all. */
   readonly partitions: Uint8Array;
 }
 
 /**
- * Asks for the changes in all ranges of a watch group (coordinator/watch/README.md). The call itself
- * has no range and no token. Needs the feature `watch-groups`.
+ * Polls for the changes in all ranges of a watch group, which lets many watches share one call
+ * (coordinator/watch/README.md). The call itself has no range and no token. Requires the feature
+ * `watch-groups`.
  */
 export interface NodeGroupPoll extends RangeCall {
   readonly kind: 'group-poll';
   readonly group: GroupUpdate;
   readonly waitMs: number;
-  /** Set by the node's access check, and never sent: the role that may read the added ranges. */
+  /**
+   * The role that may read the added ranges. The node's access check sets this, and it is never
+   * sent.
+   */
   readonly role?: object;
-  /** Set by the same check: the ids of the ranges that it has taken out of `group.added`. */
+  /** The ids of the ranges that the same access check has removed from `group.added`. */
   readonly forbidden?: readonly number[];
 }
 
+/**
+ * Identifies a watch group, and lists the ranges that joined or left it since the previous poll.
+ */
 export interface GroupUpdate {
-  /** Drawn at random by the client. */
+  /** A random id that the client generates. */
   readonly id: string;
-  /** Counts the polls of the group. Number 1 creates it. */
+  /** The number of this poll within the group. Poll 1 creates the group. */
   readonly sequence: number;
-  /** The position on this node that the ranges of earlier polls have reached. */
+  /** The position in the node's change buffer that the ranges of earlier polls have reached. */
   readonly position: number;
   readonly added: GroupRange[];
   readonly removed: number[];
-  /** Whether the call only ends the wait of the poll `sequence`. Its own answer is empty. */
+  /**
+   * If true, the call only ends the wait of poll number `sequence`, and its own response is empty.
+   */
   readonly interrupt: boolean;
 }
 
-/** A range that joins a group, with the position that it has reached on this node. */
+/**
+ * A range that joins a group, with the position that it has reached in the node's change buffer.
+ */
 export interface GroupRange extends BufferPosition, Pick<NodeWatch, 'gte' | 'lt' | 'partitions'> {
   readonly id: number;
 }
 
 export interface GroupPage {
-  /** For each entry, the position of its last change. Ranges that are past it have it already. */
+  /**
+   * The position of each entry's last change. Ranges past that position have already received it.
+   */
   readonly positions: number[];
-  /** The ids of the ranges that were not added. The page says nothing about them. */
+  /** The ids of the ranges that were not added. The page does not cover them. */
   readonly refused: number[];
   /** The first key that did not fit or could not be read. Empty if there was none. */
   readonly stoppedAt: Uint8Array;
 }
 
-/** A page of a watch has no order, has tombstones too, and always has a token. */
+/**
+ * One page of results. A page of a watch is unordered, includes tombstones, and always has a token.
+ */
 export interface NodePage {
   readonly kind: 'page';
-  /** In order, without deleted or expired keys. With `keysOnly`, each record is only a head. */
+  /**
+   * The entries in order, without deleted or expired keys. With `keysOnly`, each record is only a
+   * head.
+   */
   readonly entries: readonly { readonly key: Uint8Array; readonly record: Uint8Array }[];
-  /** Empty at the end of the range. A page without entries may still have a token. */
+  /**
+   * The continuation token, or empty at the end of the range. A page without entries may still have
+   * one.
+   */
   readonly token: Uint8Array;
-  /** For `countOnly`: how many live keys were left out of `entries`. Default: 0. */
+  /** For `countOnly`: how many live keys were omitted from `entries`. Default: 0. */
   readonly omitted?: number;
-  /** For a watch: all keys come anew. */
+  /** For a watch: the client must discard its state, because all keys will be sent again. */
   readonly reset?: boolean;
-  /** For a watch: its resolved timestamp after this page. 0 or absent: none. */
+  /**
+   * For a watch: every write acknowledged at QUORUM or above before this time has now been
+   * delivered. It is 0 or absent if no such time is known.
+   */
   readonly resolvedMs?: number;
-  /** For the poll of a watch group. */
+  /** Set for the poll of a watch group. */
   readonly group?: GroupPage;
-  /** For a snapshot: its moment, and after `hold` the nodes that hold it. */
+  /** For a snapshot: its timestamp. After `hold`, `holders` lists the nodes that hold it. */
   readonly momentMs?: number;
   readonly holders?: readonly string[];
 }

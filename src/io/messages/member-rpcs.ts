@@ -1,47 +1,66 @@
+// The messages about membership: the RPCs with which nodes exchange and vote on the member list,
+// and the reports that operators see.
+//
+// The member list is versioned, and agreed by Paxos. In a membership change, new replicas first
+// copy their data, then requests switch to them, and then the list becomes final. A *rescue* is a
+// forced change without a majority, which can lose data.
+
 import type { Member } from '../../core/cluster/placement.js';
 import type { ListBallot, ListVotes, MemberList, Roster } from '../../core/members/member-list.js';
 import type { PartitionState } from '../../core/members/partition-states.js';
 
-/** Every message about the member list names the version that its sender uses. */
+/** The fields that all member list messages share. `version` is that of the sender's list. */
 export interface ListMessage {
   readonly clusterIdentity: string;
   readonly version: number;
-  /** Sent if the other side may be behind. */
+  /** The sender's list. It is included if the receiver may have an older one. */
   readonly list?: MemberList | undefined;
 }
 
-/** How far a node has come with its list. */
+/**
+ * A node's progress in applying its member list. It is sent as JSON, so the field names are fixed.
+ */
 export interface MemberReport {
-  /** The state of each partition. Empty while the node does not serve. */
+  /** The state of each partition on the node. Empty while the node is not serving. */
   readonly places: readonly PartitionState[];
-  /** For people: why the next list must wait for this node. Empty if it need not. */
+  /** A human-readable reason why the next list must wait for this node. Empty if there is none. */
   readonly obstacle: string;
+  /** Whether the node refuses to coordinate writes because its clock is wrong. */
   readonly isQuarantined: boolean;
-  /** Whether the node has requests of clients to serve. */
+  /** Whether the node is serving client requests. */
   readonly isBusy: boolean;
-  /** A rescue has given the node up, and it still has its folder. */
+  /** Whether a rescue has declared the node lost, and it still has its old data folder. */
   readonly isLost?: boolean;
-  /** The zone in its identity file. It joins in that one, unless the operator names another. */
+  /**
+   * The zone in the node's identity file. The node joins in that zone, unless the operator names
+   * another.
+   */
   readonly zone?: string | undefined;
-  /** Whether the node would take itself for a new cluster if it lost its folder. */
+  /**
+   * Whether the node would start a new cluster if it lost its data folder, because it has no seeds.
+   */
   readonly needsSeeds: boolean;
-  /** How many records it has in the partitions that it holds, and in those that it gains. */
+  /** The number of records in the partitions that the node already serves. */
   readonly held: number;
+  /** The number of records copied so far to the partitions that the node is gaining. */
   readonly copied: number;
 }
 
-/** The requests about the member list. A node answers them in every state. */
+/** The RPCs about the member list. A node responds to them in every state. */
 export interface MemberRpcs {
-  /** Afterwards both sides have the later of their lists. */
+  /** Exchanges member lists, so that both nodes end up with the newer one. */
   readonly 'member-list': {
-    /** `knock`: the sender is no member, and waits at this address to be added. */
+    /** `knock` is set by a node that is waiting to be added as a member, and holds its address. */
     readonly request: ListMessage & { readonly from: string; readonly knock?: string | undefined };
     readonly reply: ListMessage & { readonly kind: 'reply'; readonly report: MemberReport };
   };
-  /** A ballot on the list after `version`. */
+  /** A Paxos prepare or accept for the list that follows `version`. */
   readonly 'list-vote': {
     readonly request: ListMessage & ListBallot;
-    /** `votes` are on disk. They are absent if the node has another list, or may not vote. */
+    /**
+     * `votes` is the node's durable Paxos state. It is absent if the node has a different list or
+     * may not vote.
+     */
     readonly reply: ListMessage & {
       readonly kind: 'reply';
       readonly votes?: ListVotes | undefined;
@@ -49,44 +68,51 @@ export interface MemberRpcs {
   };
 }
 
-/** What operators see of the member list, and of the change in progress. */
+/** The member list and the progress of the current membership change, as shown to operators. */
 export interface ChangeProgress {
   readonly listVersion: number;
   readonly members: readonly Member[];
   readonly replication: number;
-  /** `none`, `copying` or `switched`. */
+  /** The stage of the change: `none`, `copying` or `switched`. */
   readonly step: string;
-  /** For people. Empty if nothing changes. */
+  /** A human-readable description of the change. Empty if none is in progress. */
   readonly change: string;
-  /** Records that joining replicas have, and an estimate of how many they need. */
+  /** How many records the joining replicas have copied. `total` estimates how many they need. */
   readonly copied: number;
   readonly total: number;
+  /** The nodes that the change is waiting for. `silent` means that the node is not responding. */
   readonly waits: readonly {
     readonly node: string;
     readonly reason: string;
     readonly silent: boolean;
   }[];
+  /** The members that should be started with `--seeds`. */
   readonly withoutSeeds: readonly string[];
 }
 
-/** The member list in the status of one node. */
+/** The membership section of one node's status. */
 export interface MemberChangeReport {
   readonly listVersion: number;
   readonly members: number;
-  /** Partitions that the list gives it, and that it does not serve yet. */
+  /** The number of partitions that the list assigns to the node, but that it does not serve yet. */
   readonly partitionsArriving: number;
-  /** For people: the change in progress, and why it waits for this node. Both may be empty. */
+  /** A human-readable description of the change in progress. Empty if there is none. */
   readonly change: string;
+  /** A human-readable reason why the change is waiting for this node. Empty if there is none. */
   readonly obstacle: string;
   readonly needsSeeds: boolean;
 }
 
+/** The response to an operator's request for a membership change. */
 export interface ChangeBegun {
-  /** The change is over when a list of this version or a later one is final. */
+  /** The change is complete when a list with this version or a later one is final. */
   readonly listVersion: number;
-  /** For people. Empty if there is nothing to do. */
+  /** A human-readable description of the change. Empty if there is nothing to do. */
   readonly change: string;
-  /** The request only declared a node dead in another change. Repeat it when that one is over. */
+  /**
+   * If true, the request only declared a node dead in another change. Repeat it when that change is
+   * complete.
+   */
   readonly again: boolean;
   /** For a rescue: the partitions that may have lost acknowledged writes. */
   readonly endangered: readonly number[];

@@ -7,119 +7,146 @@ import type { BufferPosition } from '../../core/watch/resume-token.js';
 import type { MemberRpcs } from './member-rpcs.js';
 
 /**
- * The requests between nodes that are not on the hot path: comparing trees, horizons,
- * incarnations, hints, gossip. Each has a request and a reply. A replica that cannot answer, or
- * refuses, returns a `ReplicaFailure` instead.
+ * The background RPCs between nodes, each with its request and response: handshakes, anti-entropy,
+ * tombstone GC, hints, gossip and snapshots. They are sent with `Peer.callRpc`. A replica that
+ * fails or refuses returns a `ReplicaFailure` instead.
  *
- * A new kind also needs a row in {@link RPC_RULES} and in wire/messages/rpc-codecs.ts. The compiler
- * demands both.
+ * - An *incarnation* is an id that a node changes when it loses writes.
+ * - A *horizon* is the version up to which a partition's replicas agree to drop tombstones. All
+ *   replicas first promise it, then compare their data, then seal it, and finally commit it.
+ * - A *copy* is a record that one replica passes to another, as opposed to a new write.
+ *
+ * A new RPC also needs an entry in {@link RPC_RULES} and in wire/messages/rpc-codecs.ts. The
+ * compiler enforces both.
  */
 export interface Rpcs extends MemberRpcs {
-  /** The first request on a connection: who both nodes are, and what they recall of each other. */
+  /**
+   * The handshake on a new connection. Each node identifies itself, and says what it remembers of
+   * the other.
+   */
   readonly introduce: { readonly request: Introduction; readonly reply: IntroductionReply };
   /**
-   * Stores on disk that `nodeId` is now in this incarnation. Refused if a later incarnation is
-   * known. From then on every answer of this replica names that incarnation. Only then may the
-   * replica help to rebuild that node.
+   * Durably records that `nodeId` now has this incarnation. Refused if a later incarnation is
+   * known. From then on, every response of this replica reports that incarnation, and only then may
+   * the replica help to rebuild that node.
    */
   readonly 'record-incarnation': {
     readonly request: { readonly nodeId: string; readonly incarnation: Uint8Array };
     readonly reply: Done;
   };
+  /** Returns the tombstone GC horizons of some partitions. */
   readonly horizons: {
     readonly request: Placed & { readonly partitions: PartitionSet };
     /**
-     * 48 bytes for each partition of the set, in order: the horizons promised, sealed and
-     * committed. Zeros: none.
+     * 48 bytes for each partition of the set, in order: its promised, sealed and committed
+     * horizons. A horizon of all zeros means none.
      */
     readonly reply: { readonly kind: 'reply'; readonly horizons: Uint8Array };
   };
   /**
-   * Refuse new writes at or below the horizon from now on. This is on disk before the answer. If a
-   * higher horizon is already promised, nothing changes, and the reply has that one.
+   * Makes the replica refuse new writes at or below the horizon. The promise is on disk before the
+   * response. If a higher horizon is already promised, nothing changes, and the response contains
+   * that horizon.
    */
   readonly 'promise-horizon': { readonly request: HorizonRequest; readonly reply: HorizonPromise };
   /**
-   * Refuse copies at or below the horizon too, except from replicas that have committed it. This
-   * is on disk before the answer. Once all replicas have sealed the horizon, it may be committed.
+   * Makes the replica also refuse copies at or below the horizon, except from replicas that have
+   * committed it. The seal is on disk before the response. Once all replicas have sealed the
+   * horizon, it may be committed.
    *
-   * Refused if a higher horizon is promised. Also refused if `mark` has changed since the promise:
-   * then a copy arrived meanwhile, and the comparison is no longer valid.
+   * Refused if a higher horizon is promised. Also refused if `mark` has changed since the promise,
+   * because a copy has then arrived, which invalidates the comparison of the replicas.
    */
   readonly 'seal-horizon': {
     readonly request: HorizonRequest & { readonly mark: number };
     readonly reply: Done;
   };
   /**
-   * All replicas have sealed the horizon: drop what it hides. Refused if it is not sealed here, or
-   * if `promised` is not the horizon promised last.
+   * Commits a horizon that all replicas have sealed, so that the replica drops the records that it
+   * hides. Refused if it is not sealed here, or if `promised` is not the latest promised horizon.
    */
   readonly 'commit-horizon': { readonly request: HorizonOutcome; readonly reply: Done };
   /**
-   * The horizon will never be committed: release its seal. Refused if `promised` is not the
-   * horizon promised last.
+   * Releases the seal of a horizon that will never be committed. Refused if `promised` is not the
+   * latest promised horizon.
    */
   readonly 'release-horizon': { readonly request: HorizonOutcome; readonly reply: Done };
   /**
-   * The promised ballots that no record has followed yet. A replica that has forgotten its
-   * promises copies them from others.
+   * Lists the Paxos ballots that the replica has promised, and that no stored record has superseded
+   * yet. A replica that has lost its promises copies them from the others.
    */
   readonly promises: {
     readonly request: Placed & {
       readonly partitions: PartitionSet;
-      /** Return keys after this one. Empty: from the first key on. */
+      /**
+       * Only keys after this one are returned. If it is empty, the list starts at the first key.
+       */
       readonly after: Uint8Array;
     };
     readonly reply: PromisesReply;
   };
-  /** The first step of anti-entropy: returns the digests of partitions, unless all are equal. */
+  /**
+   * The first step of anti-entropy: returns the digest of each partition, unless all of them match.
+   */
   readonly digests: {
     readonly request: Placed & {
-      /** The id of the node that asks. */
+      /** The id of the sender. */
       readonly from: string;
       readonly partitions: PartitionSet;
-      /** One digest of all these partitions, 8 bytes (core/hash-tree.ts). */
+      /** The sender's combined digest of all these partitions, 8 bytes (core/hash-tree.ts). */
       readonly combined: Uint8Array;
       /**
-       * Whether the node that asks only copies newer records from here, and sends none. Then it
-       * need not wait until another comparison with this node has ended.
+       * Whether the sender only pulls newer records, and pushes none. If so, it need not wait for
+       * the receiver to finish another comparison.
        */
       readonly takes?: boolean;
-      /** Whether somebody watches on the node that asks, and may want to continue here. */
+      /** Whether the sender is serving watches, which may later resume on the receiver. */
       readonly watched?: boolean;
     };
     readonly reply: {
       readonly kind: 'reply';
-      /** False while the hash trees are being rebuilt. Then nothing can be compared. */
+      /** False while the hash trees are being rebuilt, during which nothing can be compared. */
       readonly ready: boolean;
       /** Whether all partitions are equal. `digests` is then empty. */
       readonly equal: boolean;
-      /** Whether the node is comparing with another one. If so, stop and try again later. */
+      /**
+       * Whether the receiver is comparing with another node. If so, the sender should retry later.
+       */
       readonly busy: boolean;
       /** 8 bytes for each partition of the set, in order. */
       readonly digests: Uint8Array;
-      /** If `watched`: where the change buffer stood when the digests were taken. */
+      /**
+       * If `watched` was set: the position of the receiver's change buffer when the digests were
+       * taken.
+       */
       readonly changes?: BufferPosition;
     };
   };
-  /** The next levels of a hash tree: the groups of a partition, or the segments of some groups. */
+  /**
+   * Descends a partition's hash tree (Merkle tree). Returns the digests of its groups (inner
+   * nodes), or of the segments (leaves) in some groups.
+   */
   readonly segments: {
     readonly request: Placed & {
       readonly from: string;
       readonly partition: number;
-      /** The groups whose segments are asked for, in order. Empty: the digests of all groups. */
+      /**
+       * The groups whose segment digests are requested, in order. If empty, all group digests are
+       * returned.
+       */
       readonly groups: Uint8Array;
-      /** Whether to return whole segment digests of 8 bytes, instead of their first 4. */
+      /** Whether to return the full 8 bytes of each segment digest, instead of the first 4. */
       readonly wide: boolean;
     };
     readonly reply: {
       readonly kind: 'reply';
       readonly digests: Uint8Array;
+      /** The partition's promised and committed horizons. */
       readonly promised: Uint8Array;
       readonly committed: Uint8Array;
     };
   };
-  /** The keys in some segments of a partition, with the headers of their records. */
+  /** Lists the keys in some segments of a partition, with the headers of their records. */
   readonly keys: {
     readonly request: Placed & {
       readonly from: string;
@@ -129,7 +156,7 @@ export interface Rpcs extends MemberRpcs {
     };
     readonly reply: KeysReply;
   };
-  /** Asks a replica to keep hints: it holds these keys, and `target` has missed them. */
+  /** Asks a replica that has these keys to store hints for `target`, which missed the writes. */
   readonly 'store-hints': {
     readonly request: { readonly target: string; readonly keys: readonly Uint8Array[] };
     readonly reply: Done;
@@ -139,30 +166,43 @@ export interface Rpcs extends MemberRpcs {
     readonly request: { readonly target: string };
     readonly reply: { readonly kind: 'reply'; readonly reached: boolean };
   };
-  /** A ballot on the identity of the cluster. An empty ballot only asks how the node has voted. */
+  /**
+   * A Paxos prepare or accept for the cluster's identity. An empty ballot only queries the node's
+   * votes.
+   */
   readonly 'vote-identity': {
     readonly request: IdentityBallot;
-    /** The node's votes as they are on disk. `decided` is the identity, or empty if unknown. */
+    /** The node's durable votes. `decided` is the agreed identity, or empty if it is unknown. */
     readonly reply: IdentityVotes & { readonly kind: 'reply'; readonly decided: string };
   };
   /**
-   * Adds to what the node has finalized. This is on disk before the answer. An empty request only
-   * asks for the features of the node.
+   * Finalizes features after an upgrade, which lets nodes store data that the previous release
+   * cannot read. The change is on disk before the response. An empty request only queries the
+   * node's features.
    */
   readonly finalize: {
     readonly request: Finalized;
-    /** `isNew`: the node has never served from another folder, or with another release. */
+    /**
+     * `isNew` means that the node has never served from another data folder or with another
+     * release.
+     */
     readonly reply: {
       readonly kind: 'reply';
       readonly features: Features;
       readonly isNew: boolean;
     };
   };
-  /** Holds a new snapshot, and answers when it is closed; or keeps one for longer. */
+  /**
+   * Creates the backup snapshot for the time `momentMs`, and responds once it is closed to further
+   * writes. If `isNew` is false, it renews an existing snapshot instead.
+   */
   readonly 'hold-snapshot': {
     readonly request: { readonly momentMs: number; readonly isNew: boolean };
     readonly reply: Done;
   };
+  /**
+   * Releases a snapshot, and reports whether a backup was completed from it, with or without roles.
+   */
   readonly 'release-snapshot': {
     readonly request: {
       readonly momentMs: number;
@@ -171,12 +211,15 @@ export interface Rpcs extends MemberRpcs {
     };
     readonly reply: Done;
   };
-  /** The hashes of the keys on which the node is coordinating commits. Refused before release 0.6.0. */
+  /**
+   * Returns the key hashes of the transactions that the node is coordinating. Refused before
+   * release 0.6.0.
+   */
   readonly 'running-commits': {
     readonly request: Record<string, never>;
     readonly reply: { readonly kind: 'reply'; readonly keyHashes: readonly number[] };
   };
-  /** All that the node knows about all members. Asked once after connecting. */
+  /** Returns the node's gossip state for all members. It is requested once after connecting. */
   readonly members: {
     readonly request: { readonly from: string };
     readonly reply: { readonly kind: 'reply'; readonly members: readonly Rumour[] };
@@ -187,10 +230,12 @@ export type RpcKind = keyof Rpcs;
 export type RpcRequest<K extends RpcKind> = Rpcs[K]['request'];
 export type RpcReply<K extends RpcKind> = Rpcs[K]['reply'];
 
-/** A request without the version of the member list, which is checked before it is carried out. */
+/** A request without its member list version, which is checked before the request is executed. */
 export type RpcBody<K extends RpcKind> = Omit<RpcRequest<K>, keyof Placed>;
 
-/** A request about partitions names the version of the member list by which it was sent. */
+/**
+ * A request about partitions carries the version of the member list by which the sender routed it.
+ */
 interface Placed {
   readonly placementVersion: number;
 }
@@ -199,15 +244,22 @@ type OfPartitions = { readonly partition: number } | { readonly partitions: Part
 export type PlacedRpc = Placed & OfPartitions;
 
 interface RpcRule<Request> {
-  /** May be sent before it is known whether the other node has lost data. */
+  /**
+   * Whether the RPC may be sent before the handshake has shown whether the other node has lost
+   * data.
+   */
   readonly beforeIntroduction: boolean;
-  /** Answered by a replica that does not serve: nodes need it to find out whether they may. */
+  /**
+   * Whether a replica that is not serving responds. Nodes need some RPCs to decide whether they may
+   * serve.
+   */
   readonly whileNotServing: boolean;
-  /** Answered to a node that the member list does not name. */
+  /** Whether a node that is not in the member list gets a response. */
   readonly toNonMembers: boolean;
   /**
-   * How the replica checks that it holds the partitions (replica/membership/placement-gate.ts). No
-   * value fits a request that names partitions but no `placementVersion`.
+   * How the replica checks that it holds the partitions (replica/membership/placement-gate.ts). The
+   * `never` branch makes it a compile error for a request to name partitions without a
+   * `placementVersion`.
    */
   readonly placement: Request extends PlacedRpc
     ? 'read' | 'horizon'
@@ -226,7 +278,7 @@ const ANY_TIME = { ...SERVING, beforeIntroduction: true, whileNotServing: true }
 const READ = { ...SERVING, placement: 'read' } as const;
 const HORIZON = { ...SERVING, placement: 'horizon' } as const;
 
-/** When each kind is sent and answered. */
+/** The conditions under which each RPC may be sent and handled. */
 export const RPC_RULES: { readonly [K in RpcKind]: RpcRule<RpcRequest<K>> } = {
   introduce: ANY_TIME,
   'record-incarnation': ANY_TIME,
@@ -251,6 +303,7 @@ export const RPC_RULES: { readonly [K in RpcKind]: RpcRule<RpcRequest<K>> } = {
   'release-horizon': HORIZON,
 };
 
+/** The response to an RPC that returns no data. */
 export interface Done {
   readonly kind: 'reply';
 }
@@ -264,30 +317,34 @@ interface HorizonRequest extends Placed {
 }
 
 /**
- * Decides whether a sealed horizon is committed or released. Only the node with the newest promise
- * may decide that, so two nodes cannot decide differently.
+ * Commits or releases a sealed horizon. Only the node that obtained the latest promise may send
+ * this, so that two nodes cannot decide differently.
  */
 interface HorizonOutcome extends HorizonRequest {
-  /** The horizon that all replicas have promised last, 16 bytes. */
+  /** The latest horizon that all replicas have promised, 16 bytes. */
   readonly promised: Uint8Array;
 }
 
 /** The horizons of a partition after a promise. `promised` is at or above the requested one. */
 export interface HorizonPromise extends HorizonState {
   readonly kind: 'reply';
-  /** Changes at every start, and when a copy at or below the promised horizon is stored. */
+  /**
+   * Changes at every node start, and whenever a copy at or below the promised horizon is stored.
+   */
   readonly mark: number;
 }
 
-/** How far a node has come: its incarnation, and how many group commits it has made. */
+/**
+ * A node's incarnation and its number of group commits. Peers remember both to detect lost writes.
+ */
 export interface CommitProgress {
   readonly incarnation: Uint8Array;
   readonly commitCounter: number;
 }
 
-/** How a node identifies itself. */
+/** The fields that both nodes send in the handshake. */
 export interface Introduced extends CommitProgress {
-  /** What this node remembers of the other one. Absent: nothing. */
+  /** The progress that this node last saw of the other one. Absent if it remembers none. */
   readonly remembers?: CommitProgress;
   /**
    * The identity of the cluster. Empty or absent if the node does not know it yet, or if its
@@ -300,23 +357,30 @@ export interface Introduced extends CommitProgress {
 
 export interface Introduction extends Introduced {
   readonly nodeId: string;
-  /** Drawn at random when the process started: 16 hex digits. Absent in earlier releases. */
+  /** A random id of the sender's process, 16 hex digits. Earlier releases do not send it. */
   readonly start?: string;
-  /** Where the sender says that it is. Absent before release 0.5.0, as is `starts`. */
+  /** The sender's advertised address. Releases before 0.5.0 send neither this nor `starts`. */
   readonly address?: string;
-  /** The last starts on its folder. They show which commits the folder lacks. */
+  /**
+   * The most recent starts on the sender's data folder, which show the commits that the folder
+   * lacks.
+   */
   readonly starts?: readonly Start[];
 }
 
-/** A start of a node on a folder that had commits. */
+/** One start of a node on a data folder that already had commits. */
 export interface Start {
-  /** The last commit in the folder before the start. */
+  /** The number of the last commit in the folder before the start. */
   readonly found: number;
-  /** The commit that the start itself makes. The folder has no commit between `found` and this. */
+  /**
+   * The number of the start's own commit. The folder has no commit between `found` and this one.
+   */
   readonly commitCounter: number;
 }
 
-/** What the node at some address knows of the members, and who it is. */
+/**
+ * The response of a seed node: its own id and incarnation, and its gossip state for all members.
+ */
 export type SeedAnswer = RpcReply<'members'> & {
   readonly nodeId: string;
   readonly incarnation: Uint8Array;
@@ -325,11 +389,11 @@ export type SeedAnswer = RpcReply<'members'> & {
 export interface IntroductionReply extends Introduced {
   readonly kind: 'reply';
   /**
-   * `waiting`: the node does not know yet whether it is new or has forgotten writes. `refilling`:
-   * it has forgotten writes, is being rebuilt, and does not vote.
+   * `waiting` means that the node does not know yet whether it is new or has lost writes.
+   * `refilling` means that it has lost writes, is being rebuilt, and does not count toward quorums.
    */
   readonly state: ReplicaState;
-  /** The version of its member list. Absent if it has never heard of a change. */
+  /** The version of the node's member list. Absent if it knows of no membership change. */
   readonly listVersion?: number;
 }
 
@@ -352,7 +416,10 @@ export interface KeysReply {
   readonly headers: readonly Uint8Array[];
   /** Keys whose record cannot be read. */
   readonly corrupt: readonly Uint8Array[];
-  /** How many of the first segments are listed in full; at least one. Ask again for the rest. */
+  /**
+   * How many of the requested segments are listed in full, at least one. Request the rest again.
+   */
   readonly listed: number;
+  /** The partition's committed horizon. */
   readonly committed: Uint8Array;
 }

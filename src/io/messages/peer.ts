@@ -1,3 +1,10 @@
+// The interface through which a coordinator calls a replica (a *peer*), with its requests and
+// responses. wire/ implements it for remote replicas, and replica/ for the local one.
+//
+// A *record* is the stored form of a key: checksum, version, flags and value. Its *header* is the
+// first 25 bytes. A *horizon* is the version up to which a partition's replicas agree to drop
+// tombstones. It is first promised, and later committed.
+
 import type { ErrorCode, KvError } from '../../core/errors.js';
 import type { Rumour } from '../../core/cluster/membership.js';
 import type { AcceptGuard } from '../../core/paxos/guard.js';
@@ -7,41 +14,46 @@ import { NO_BYTES } from '../../core/bytes.js';
 import type { AnswerTimes } from '../../core/load/answer-times.js';
 
 /**
- * A replica, as a coordinator sees it: the node itself, another node, or a simulated one. To save
- * allocations, the calls on the hot path have no closures. The coordinator passes one object to
- * all replicas of a key, and each replica answers for its own slot. It calls back exactly
- * once, and never before the method returns.
+ * A replica as a coordinator sees it, whether local, remote or simulated.
+ *
+ * To avoid allocating closures, `apply`, `read` and `prepare` take a call object that has the
+ * callback. The coordinator passes the same object to all replicas of a key, each with a different
+ * `slot` number, which comes back with the response. The callback runs exactly once per replica,
+ * and never before the method returns.
  */
 export interface Peer {
   readonly nodeId: string;
-  /** Whether a call can be sent now: a channel is open, or the replica is this node itself. */
+  /** Whether a call can be sent now: either a connection is open, or the replica is local. */
   readonly connected: boolean;
-  /** Why the peer is not `connected`, if more is known than that. */
+  /** Why the peer is not `connected`, if the reason is known. */
   readonly unavailable?: ReplicaFailure | undefined;
-  /** Whether a large frame is moving over a slow link, so that answers are late for that reason. */
+  /** Whether a large message is in transit on a slow connection, which explains late responses. */
   readonly isTransferring?: boolean | undefined;
-  /** The round trip of the last ping, which waits for no disk. */
+  /** The round-trip time of the last ping. It includes no disk latency. */
   readonly roundTripMs?: number | undefined;
-  /** The last commit counter that the peer has sent on the current connection. */
+  /**
+   * The last commit counter (number of group commits) that the peer has sent on this connection.
+   */
   readonly seenCommit?: number | undefined;
+  /** Stores a record, unless the replica has an equal or newer one. */
   apply(call: ApplyCall, slot: number): void;
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void;
-  /** Asks for a promise of the ballot. */
+  /** Asks the replica to promise a Paxos ballot. */
   prepare(call: PrepareCall, slot: number): void;
   scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer>;
-  /** Asks for the clock and the state of the node. Also exchanges gossip. */
+  /** Queries the node's clock and state, and exchanges gossip. */
   ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure>;
-  /** All requests that are not on the hot path: see io/messages/peer-rpcs.ts. */
+  /** Makes a background RPC. peer-rpcs.ts declares them all. */
   ask<K extends RpcKind>(
     kind: K,
     request: RpcRequest<K>,
     deadlineMs: number,
   ): Promise<RpcReply<K> | ReplicaFailure>;
-  /** For observers: the coordinator is about to count an answer of this replica. */
+  /** A hook for metrics, called just before the coordinator counts a response from this replica. */
   onAnswered?(latency: AnswerTimes): void;
 }
 
-/** Passes every call on to `inner`. A subclass overrides the calls that it changes. */
+/** Forwards every call to `inner`. A subclass overrides the calls that it needs to change. */
 export abstract class ForwardingPeer implements Peer {
   protected abstract readonly inner: Peer;
   abstract readonly nodeId: string;
@@ -92,27 +104,26 @@ export abstract class ForwardingPeer implements Peer {
 }
 
 /**
- * Where a record comes from.
+ * Where a record comes from:
  *
  * - `write`: a coordinator's write, or a late retry of one.
- * - `accept`: the proposal of a LINEARIZABLE round.
- * - `copy`: a record that another replica holds, from read repair, a hint or anti-entropy.
+ * - `accept`: the proposal of a LINEARIZABLE (Paxos) round.
+ * - `copy`: another replica, through read repair, a hint or anti-entropy.
  *
- * The merge rule is the same for all three. So is the ballot that the replica has promised for the
- * key: anything below it is refused. New records, which are writes and proposals, must also be
- * within the drift bound and above the promised horizon. Copies are checked against the committed
- * horizon instead.
+ * All three follow the same merge rule, and are refused if they are below the ballot that the
+ * replica has promised for the key. Writes and proposals must also be within the clock drift limit,
+ * and above the promised horizon. Copies are checked against the committed horizon instead.
  */
 export type ApplySource = 'write' | 'accept' | 'copy';
 
-/** What every call about one key has. */
+/** The fields that all single-key calls share. */
 export interface KeyCall {
   readonly key: Uint8Array;
   /** `hash32(key)`. */
   readonly keyHash: number;
-  /** On the monotonic clock of the caller. After this the replica drops the call. */
+  /** The deadline, on the caller's monotonic clock. The replica drops the call after it. */
   readonly deadlineMs: number;
-  /** The version of the placement that the coordinator used. */
+  /** The version of the member list by which the coordinator chose the replicas. */
   readonly placementVersion: number;
   /** The W3C trace parent, 25 bytes. Empty if there is none. */
   readonly traceparent: Uint8Array;
@@ -121,17 +132,23 @@ export interface KeyCall {
 export interface ApplyCall extends KeyCall {
   readonly record: Uint8Array;
   readonly source: ApplySource;
-  /** For a copy: the committed horizon of the replica that it comes from, 16 bytes, or empty. */
+  /** For a copy: the committed horizon of the source replica (16 bytes), or empty. */
   readonly horizon: Uint8Array;
-  /** Makes an accept conditional. Code that passes a call on must never drop it. */
+  /**
+   * Makes an accept conditional (core/paxos/guard.ts). Code that forwards a call must never drop
+   * it.
+   */
   readonly guard?: AcceptGuard | undefined;
   onApplied(slot: number, answer: ApplyAnswer): void;
 }
 
 export type ApplyAnswer =
-  /** The record is synced to disk. A lock's last change has been there for `lockAgeMs` or more. */
+  /**
+   * The record is synced to disk. For a lock, its last change has been there for at least
+   * `lockAgeMs`.
+   */
   | { readonly kind: 'applied'; readonly lockAgeMs?: number }
-  /** An equal or newer record is synced to disk. This is its header. */
+  /** The replica kept an equal or newer record, which is synced to disk and has this header. */
   | { readonly kind: 'kept'; readonly header: Uint8Array }
   | ReplicaFailure;
 
@@ -139,11 +156,14 @@ export type ApplyAnswer =
 export interface PrepareCall extends KeyCall {
   /** 16 bytes: the version of the record that the round will propose. */
   readonly ballot: Uint8Array;
-  /** {@link ReplicaFailure.promised} of an earlier, refused ballot, 16 bytes, or empty. */
+  /**
+   * The {@link ReplicaFailure.promised} with which an earlier ballot was refused (16 bytes), or
+   * empty.
+   */
   readonly above: Uint8Array;
   /**
-   * The header of a record that the caller has and that the key probably holds. Replicas need not
-   * send that record again. Empty if there is none.
+   * The header of a record that the caller already has and expects the key to hold, so that
+   * replicas need not send it again. Empty if there is none.
    */
   readonly known: Uint8Array;
   onPrepared(slot: number, answer: PrepareAnswer): void;
@@ -151,10 +171,10 @@ export interface PrepareCall extends KeyCall {
 
 export type PrepareAnswer =
   /**
-   * The replica will accept nothing below the ballot for this key, and that promise is on disk.
-   * `record` is the whole record that it holds. If that is the `known` record of the call, there
-   * is only its `header`. If the replica holds nothing, both are absent. `horizon` is the one that
-   * the replica has committed for the partition. Absent: none.
+   * The replica has durably promised to accept nothing below the ballot for this key. `record` is
+   * its current record. If that is the call's `known` record, only `header` is set. If the replica
+   * has no record, both are absent. `horizon` is the partition's committed horizon, if there is
+   * one.
    */
   | {
       readonly kind: 'promised';
@@ -165,31 +185,34 @@ export type PrepareAnswer =
   | ReplicaFailure;
 
 export interface ReadCall extends KeyCall {
-  /** True while the call is being sent because another replica is slow. */
+  /** True while the call is being sent as a hedge, because another replica is slow. */
   readonly isHedging?: boolean;
   onRead(slot: number, answer: ReadAnswer): void;
 }
 
 export type ReadAnswer =
-  /** `record` is present if it was asked for. Reads return only what is synced to disk. */
+  /** `record` is present if it was requested. Reads return only data that is synced to disk. */
   | {
       readonly kind: 'found';
       readonly header: Uint8Array;
       readonly record?: Uint8Array;
-      /** The horizon that the replica has committed for the partition, 16 bytes. Absent: none. */
+      /** The partition's committed horizon on this replica (16 bytes), if there is one. */
       readonly horizon?: Uint8Array;
     }
   /**
-   * The replica holds nothing. The version of absence is the committed horizon, so a tombstone at
-   * or below it is equal to absence.
+   * The replica has no record. The key counts as deleted at the committed horizon, so a tombstone
+   * at or below that version is equivalent to this response.
    */
   | { readonly kind: 'absent'; readonly horizon?: Uint8Array }
   | ReplicaFailure;
 
 /**
- * `refused`: the replica has not carried out the call, and never will. `unreachable`: the call was
- * not sent. `failed`: the replica may have carried it out, or still may, because the channel
- * broke, the deadline passed, or a sync failed.
+ * A call that did not succeed. `kind` says whether it may have taken effect:
+ *
+ * - `refused`: the replica has not executed the call, and never will.
+ * - `unreachable`: the call was not sent.
+ * - `failed`: the replica may have executed it, or may still do so. The connection broke, the
+ *   deadline passed, or a disk sync failed.
  */
 export interface ReplicaFailure {
   readonly kind: 'refused' | 'unreachable' | 'failed';
@@ -202,13 +225,13 @@ export interface ReplicaFailure {
   readonly promised?: Uint8Array;
 }
 
-/** What one replica holds of a key, or why it can't tell. */
+/** One replica's response to a read of a key, which may be a failure. */
 export interface ReplicaCopy {
   readonly node: string;
   readonly answer: ReadAnswer;
 }
 
-/** {@link Peer.read} as a promise, for callers that are not on the hot path. */
+/** Wraps {@link Peer.read} in a promise, for callers that are not on the hot path. */
 export function readFrom(
   peer: Peer,
   part: 'record' | 'header',
@@ -239,11 +262,11 @@ export interface ReplicaScan {
    * partitions are skipped.
    */
   readonly partitions: Uint8Array;
-  /** A bitmap of the partitions for which whole records are returned instead of headers. */
+  /** A bitmap of the partitions for which full records are returned, including their values. */
   readonly whole: Uint8Array;
   /** Returns a digest of the page instead of its entries (`core/scans/scan-digest.ts`). */
   readonly asDigest: boolean;
-  /** Reads the snapshot of this moment, instead of the present records. */
+  /** If set, the scan reads the snapshot with this timestamp instead of the current records. */
   readonly momentMs?: number | undefined;
   readonly traceparent?: Uint8Array;
   readonly placementVersion: number;
@@ -251,36 +274,39 @@ export interface ReplicaScan {
 
 export interface ReplicaPage {
   readonly kind: 'page';
-  /** In order, with tombstones. Unless asked for whole, `record` is a head (`headOf`). */
+  /**
+   * The entries in order, including tombstones. Outside the `whole` partitions, `record` has only
+   * the header, expiry and last change (`headOf`).
+   */
   readonly entries: readonly { readonly key: Uint8Array; readonly record: Uint8Array }[];
   /**
-   * The digest of the entries, which are then left out. Nodes of earlier releases return the
-   * entries even if a digest was asked for.
+   * The digest of the entries, which are then omitted. Nodes of earlier releases return the entries
+   * even if a digest was requested.
    */
   readonly digest?: Uint8Array;
   /**
-   * How far the scan has come: it has passed this key, in the direction of the scan. Absent: it
-   * reached the end of the range. The amount of work is limited, so a page without entries may
-   * still have come further.
+   * The last key that the scan has passed, or absent if it reached the end of the range. The work
+   * per page is limited, so even a page without entries may have advanced.
    */
   readonly scannedTo?: Uint8Array;
   /**
-   * Keys of the range for which the replica does not answer. Their records are damaged, or in
-   * doubt. Those in doubt are among the entries too.
+   * The keys in the range whose records cannot be trusted. They are either damaged, or *in doubt*:
+   * stored by a repair below a promised ballot, and not yet settled by a Paxos round. Keys in doubt
+   * also appear in `entries`.
    */
   readonly corrupt: readonly Uint8Array[];
-  /** The snapshot that was read, if any. */
+  /** The timestamp of the snapshot that was read, if any. */
   readonly momentMs?: number;
 }
 
 export type ScanAnswer = ReplicaPage | ReplicaFailure;
 
 export interface PingRequest {
-  /** The id of the node that asks. */
+  /** The id of the sender. */
   readonly from: string;
-  /** A bounded number of rumours about members. */
+  /** A bounded number of gossip updates about members. */
   readonly rumours: readonly Rumour[];
-  /** The sender's disk has just become full. */
+  /** Whether the sender's disk has just become full. */
   readonly diskFull?: boolean;
 }
 
@@ -288,25 +314,27 @@ export interface PingAnswer {
   readonly kind: 'pong';
   readonly nodeId: string;
   readonly wallMs: number;
-  /** The highest version that the node has issued or seen. */
+  /** The node's hybrid logical clock: the highest version that it has issued or seen. */
   readonly hlc: Version;
+  /** Whether the node refuses to coordinate writes because its clock is wrong. */
   readonly quarantined: boolean;
-  /** The node takes no new data. */
+  /** Whether the node rejects new data because its disk is full. */
   readonly diskFull?: boolean;
-  /** How many group commits the node has made. Its peers remember this. */
+  /** How many group commits the node has made. Its peers remember this to detect lost writes. */
   readonly commitCounter: number;
-  /** The present incarnation of the node. */
+  /** The node's current incarnation. See {@link Incarnations}. */
   readonly incarnation: Uint8Array;
   readonly placementVersion: number;
   readonly rumours: readonly Rumour[];
-  /** Drawn at random when the process started, 16 hexadecimal characters. May be absent. */
+  /** A random id of the node's process, 16 hex digits. */
   readonly start?: string;
 }
 
 /**
- * What every answer of a node also names: its own incarnation, and the incarnations of other nodes
- * that it has recorded. Coordinators use this to discard old answers of a node that has forgotten
- * writes. The object is replaced only when something in it changes.
+ * An incarnation is an id that a node changes when it loses writes. Every response carries the
+ * node's own incarnation, and those that it has recorded for other nodes. Coordinators use them to
+ * discard responses that a node sent before it lost writes. This object is replaced only when its
+ * contents change.
  */
 export interface Incarnations {
   /** 8 bytes. A later incarnation is greater, byte by byte. */
@@ -314,21 +342,23 @@ export interface Incarnations {
   readonly known: readonly { readonly nodeId: string; readonly incarnation: Uint8Array }[];
 }
 
-/** What a connection to a peer reports to the code that opened it. */
+/** The callbacks through which a peer connection reports to the code that opened it. */
 export interface PeerEvents {
   /**
-   * A node has answered, and has named its cluster identity. Older nodes name none, and then it is
-   * empty. If this returns an error, the connection is closed before anything else is received,
-   * and tried again later.
+   * Called when the node's greeting arrives, with its cluster identity, which is empty for older
+   * nodes. If this returns an error, the connection is closed before anything else is received, and
+   * is retried later.
    */
   onGreeted(clusterIdentity: string): KvError | undefined;
-  /** Called after every connect. */
+  /** Called each time a connection is established. */
   onConnected(): void;
   /**
-   * Called on every connect, just before `onConnected`, and when the incarnations change. It is
-   * called before the answers that arrived with them are processed.
+   * Called just before each `onConnected`, and whenever the incarnations change. It runs before the
+   * responses that arrived in the same message are processed.
    */
   onIncarnations(incarnations: Incarnations): void;
-  /** How many group commits the peer had made when it sent the message that has just arrived. */
+  /**
+   * Reports how many group commits the peer had made when it sent the message that just arrived.
+   */
   onCommitCounter(commitCounter: number): void;
 }

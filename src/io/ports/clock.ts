@@ -1,17 +1,27 @@
-/** The clocks of one machine. Each simulated node has its own, with skew, drift and jumps. */
+/**
+ * The clocks of one machine. Nodes and the SDK read time only through this interface, so that the
+ * simulation can give each node its own clock, with skew, drift and jumps.
+ */
 export interface Clock {
-  /** Whole milliseconds since 1970. May jump either way, so it is only for versions and expiry. */
+  /**
+   * Returns whole milliseconds since 1970. It may jump either way, so use it only for versions and
+   * expiry.
+   */
   wallMs(): number;
-  /** Milliseconds with fractions, from any origin. Never goes back: for deadlines and latencies. */
+  /**
+   * Returns fractional milliseconds since an arbitrary origin. It never goes backward, so use it
+   * for deadlines and latencies.
+   */
   monotonicMs(): number;
   /**
-   * All nodes and clients read this very clock, as in a test store. They measure no offsets then: a
-   * reading from before the clock was set would look like a wrong clock.
+   * True if all nodes and clients share this one clock, as in a test store. They then skip
+   * measuring clock offsets, because a reading from before a test set the clock would look like
+   * clock skew.
    */
   readonly isShared?: boolean;
 }
 
-// Taken now, so that the fake timers of an application's tests do not stop this clock.
+// Captured at load time, so that fake timers in an application's tests do not stop this clock.
 const { Date, performance } = globalThis;
 
 export const systemClock: Clock = {

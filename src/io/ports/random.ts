@@ -1,10 +1,13 @@
 import { randomFillSync } from 'node:crypto';
 
-/** Randomness. The simulation derives it from its seed. */
+/**
+ * The source of randomness for nodes and the SDK. The simulation supplies a seeded one, so that its
+ * runs are reproducible.
+ */
 export interface Random {
-  /** Uniform in [0, 1), for jitter and sampling. */
+  /** Returns a uniformly distributed number in [0, 1), for jitter and sampling. */
   fraction(): number;
-  /** `length` unpredictable bytes, for writer ids, incarnations and identities. */
+  /** Returns `length` unpredictable bytes, for the random ids of writers, nodes and clusters. */
   bytes(length: number): Uint8Array;
 }
 

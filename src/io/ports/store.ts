@@ -1,93 +1,114 @@
-/** A sorted map from bytes to bytes on one disk. Keys are in lexicographic order. */
+/**
+ * The storage engine beneath a replica: a map from bytes to bytes on one disk, sorted
+ * lexicographically by key. level/level-store.ts implements it with LevelDB, and memory-store.ts in
+ * memory.
+ */
 export interface Store {
   get(key: Uint8Array): Promise<Uint8Array | undefined>;
   /**
-   * The values at the moment of the call, in the order of `keys`; undefined for absent ones.
-   * A store may use `expected` to choose a cheaper way to read. If a value is not as expected, it may
-   * read again, and return values from that later moment.
+   * Returns the values as of the call, in the order of `keys`, with undefined for absent keys. A
+   * store may use `expected` to choose a cheaper way to read. If a value is not as expected, the
+   * store may read again, and return the values as of that later time.
    */
   getMany(
     keys: readonly Uint8Array[],
     expected?: ExpectedPrefix,
   ): Promise<(Uint8Array | undefined)[]>;
-  /** An empty batch, to be filled and then committed. All of it is stored, or nothing. */
+  /** Creates an empty batch, to be filled and then committed atomically. */
   batch(): StoreBatch;
-  /** A cursor over the range as it is at this call. The caller must close it. */
+  /** Opens a cursor over the range as it is now. The caller must close it. */
   cursor(range: StoreRange): StoreCursor;
-  /** The store as it is now. The caller must close the view. It ends with the store. */
+  /**
+   * Opens a point-in-time view of the store. The caller must close it. Closing the store also ends
+   * it.
+   */
   view(): StoreView;
-  /** The approximate size on disk in bytes. */
+  /** Returns the approximate size on disk in bytes. */
   sizeBytes(): Promise<number>;
   /**
-   * Does one step of freeing the space of deleted and replaced entries, at `from` or at the first
-   * key. Returns the `from` of the next step; undefined after the last. Steps are small, so that
-   * other work does not wait long for the disk.
+   * Performs one step of reclaiming the space of deleted and overwritten entries, starting at
+   * `from` or at the first key. Returns the `from` for the next step, or undefined after the last.
+   * Steps are small, so that other work does not wait long for the disk.
    */
   compact(from?: Uint8Array): Promise<Uint8Array | undefined>;
   /**
-   * Checks the files of the store against their own checksums: one of this many parts, or all of them.
-   * Damage is reported to whoever opened the store, and rejects. Absent if there are no files.
+   * Verifies the checksums of the store's files. By default it checks all of them, and otherwise
+   * one of `sliceCount` subsets. On damage, it notifies whoever opened the store, and rejects. A
+   * store without files omits this method.
    */
   checkFiles?(part?: number, parts?: number): Promise<void>;
-  /** Absent if the disk has no bound. */
+  /** The disk space accounting. It is absent if space is unlimited. */
   readonly space?: Space | undefined;
   /** Waits for the operations in flight. No call may follow. */
   close(): Promise<void>;
 }
 
 /**
- * The first bytes of the key's current value, which must tell it from all earlier values of the key.
- * Undefined if the caller does not know them, or the key may be absent.
+ * Returns the first bytes of the key's current value, which must distinguish it from all earlier
+ * values of the key. Returns undefined if the caller does not know them, or if the key may be
+ * absent.
  */
 export type ExpectedPrefix = (key: Uint8Array) => Uint8Array | undefined;
 
-/** The room on a disk. Part of it is reserved, so that a store which is full can still shrink. */
+/**
+ * The free space on a store's disk. Part of it is reserved, so that a full store can still shrink.
+ */
 export interface Space {
   /** Whether only the reserve is left. */
   readonly isFull: boolean;
   /** The store is full when the disk has only about this many bytes free. */
   readonly reservedBytes: number;
-  /** Whether this many bytes may be written now. If so, they are counted. Repairs may use some of the reserve. */
+  /**
+   * Returns whether this many bytes may be written now, and if so counts them. Repairs may use part
+   * of the reserve, and deletes are always admitted.
+   */
   admit(bytes: number, kind: 'new' | 'repair' | 'delete'): boolean;
 }
 
-/** Opens the store of one disk. It can do so again after a close, which a failed sync requires. */
+/**
+ * Opens the store on one disk, and recovers it from damage. It can reopen the store after a close,
+ * which is necessary after a failed sync.
+ */
 export interface StoreOpener {
   /**
-   * Checks whether all synced data is still there, as far as the disk can tell. The store must be
-   * closed. Once the answer was `damaged`, it stays so until {@link acceptDamage}, even if the
-   * store is opened meanwhile. Rejects with a {@link StoreError}.
+   * Checks whether all synced data is still there, as far as the disk can show. The store must be
+   * closed. Once the result is `damaged`, it stays so until {@link acceptDamage} is called, even if
+   * the store is opened meanwhile. Rejects with a {@link StoreError}.
    */
   verify(): Promise<'intact' | 'damaged'>;
   /**
-   * Call this when the rest of the cluster has recorded the damage on disk. From then on {@link
-   * verify} accepts the store as it is.
+   * Call this once the rest of the cluster has durably recorded the data loss. From then on,
+   * {@link verify} accepts the store as it is.
    */
   acceptDamage(): Promise<void>;
   /**
-   * Corrects the blocks of a closed store that have a single wrong byte, if `isPlausible` accepts all
-   * their entries afterwards. Returns the names of the changed files. Absent if there are no files.
+   * Corrects each block of a closed store that has a single wrong byte, provided that `isPlausible`
+   * accepts all its corrected entries. Returns the names of the changed files. A store without
+   * files omits this method.
    */
   correct?(isPlausible: EntryCheck): Promise<string[]>;
   /**
-   * Gives up the bad blocks of a closed store, and writes what `replace` returns in their place, both or
-   * neither. False if there are none. Rejects with a {@link StoreError}, which is `corrupt` if the store
-   * has other damage. Absent if there are no files.
+   * Drops the bad blocks of a closed store, and atomically writes what `replace` returns in their
+   * place. Returns false if there are no bad blocks. Rejects with a {@link StoreError}, whose
+   * reason is `corrupt` if the store has other damage. A store without files omits this method.
    */
   mend?(replace: Replace): Promise<boolean>;
   /**
-   * Moves a closed, damaged store to another place, whose name says when and why. Nothing is
-   * deleted. Afterwards {@link open} creates a new store, and {@link verify} answers `damaged`.
-   * Returns the new place. Rejects with a {@link StoreError}, whose reason is `full` if the disk
-   * has no room for two stores.
+   * Moves a closed, damaged store to a location whose name gives the time and reason, and returns
+   * that location. Nothing is deleted. Afterward, {@link open} creates a new store, and
+   * {@link verify} returns `damaged`. Rejects with a {@link StoreError}, whose reason is `full` if
+   * the disk has no space for two stores.
    */
   setAside(reason: string): Promise<string>;
   /**
-   * Discards the closed store, and puts back the one that was set aside last, to be salvaged. Returns
-   * false, and changes nothing, if there is none. Absent if stores that are set aside are not kept.
+   * Discards the closed store, and restores the one that was set aside last, so that it can be
+   * salvaged. If there is none, it changes nothing and returns false. An opener that does not
+   * retain such stores omits this method.
    */
   takeBack?(): Promise<boolean>;
-  /** Makes a closed, damaged store hold what can still be read. Rejects with a StoreError. */
+  /**
+   * Rebuilds a closed, damaged store from whatever can still be read. Rejects with a StoreError.
+   */
   salvage(): Promise<void>;
   /** Rejects with a {@link StoreError}. */
   open(): Promise<Store>;
@@ -95,36 +116,55 @@ export interface StoreOpener {
   hasRoom(): Promise<boolean>;
 }
 
-/** A deletion is shown with an empty value. */
+/**
+ * Checks whether an entry of a corrected block looks valid. A deletion marker has an empty value.
+ */
 export type EntryCheck = (entry: StoreEntry) => boolean;
 
+/**
+ * Inspects a store that has bad blocks, and returns the writes that make up for their lost entries.
+ */
 export type Replace = (damage: Damage) => Promise<readonly Replacement[]>;
 /**
- * A key without a value is deleted. With `prepend`, the value is put in front of the one that the key
- * has without the bad blocks. After a crash that may be done twice.
+ * One write of a repair. A key without a value is deleted. With `prepend`, the value is added in
+ * front of the value that the key has once the bad blocks are gone. After a crash, that may happen
+ * twice.
  */
 export type Replacement = readonly [key: Uint8Array, value?: Uint8Array, mode?: 'prepend'];
 
-/** A store with bad blocks. Unless it is replaced, a lost entry has an older value afterwards, or none. */
+/**
+ * Read access to a store with bad blocks. After the repair, a key whose lost entry was not replaced
+ * has an older value, or none.
+ */
 export interface Damage {
   readonly blocks: readonly LostBlock[];
-  /** Of the keys in the range of a block, about one in a hundred is called lost although it is not. */
+  /**
+   * Returns `lost` if the key's entry may be in a bad block. About 1% of the other keys in a bad
+   * block's range are also reported as lost, as Bloom filter false positives.
+   */
   get(key: Uint8Array): Promise<Uint8Array | undefined | 'lost'>;
-  /** Shows every key of the range of which anything is left, also deleted ones, and some beside it. */
+  /**
+   * Visits every key in the range that still has any entry, including deleted keys. It may also
+   * visit some keys just outside the range.
+   */
   visitKeys(range: StoreRange, visit: (keys: Uint8Array[]) => Promise<unknown>): Promise<void>;
 }
 
-/** The range in which all entries of a bad block lay. */
+/**
+ * The key range that contained all entries of a bad block, and what could still be parsed from it.
+ */
 export interface LostBlock extends StoreRange {
   readonly runs: readonly EntryRun[];
 }
 
 /** Adjacent entries as they were parsed from a bad block. Any of them may be garbage. */
 export interface EntryRun {
+  /** Whether the run begins at the start of the block. */
   readonly startsBlock: boolean;
   readonly entries: readonly StoreEntry[];
 }
 
+/** A read-only view of a store at one point in time. */
 export interface StoreView {
   /** Reads keys and values in ascending order. */
   cursor(range: Pick<StoreRange, 'gte' | 'lt'>): StoreCursor;
@@ -155,22 +195,30 @@ export interface StoreRange {
   /** The end of the range, exclusive. */
   readonly lt: Uint8Array;
   readonly reverse?: boolean;
-  /** False: entries have empty values. Default: true. */
+  /** If false, entries are returned with empty values. Default: true. */
   readonly values?: boolean;
-  /** False: the cursor may also show later commits, which makes it cheaper. Default: true. */
+  /** If false, the cursor may also see later commits, which makes it cheaper. Default: true. */
   readonly snapshot?: boolean;
 }
 
 export type StoreEntry = readonly [key: Uint8Array, value: Uint8Array];
 
 export interface StoreCursor {
-  /** The next entries in order, at most `count`. Empty at the end. */
+  /**
+   * Returns the next entries in order, at most `count`. The result is empty at the end of the
+   * range.
+   */
   next(count: number): Promise<readonly StoreEntry[]>;
-  /** Rejects if unreadable entries were skipped, so that those returned so far are incomplete. */
+  /**
+   * Rejects if unreadable entries were skipped, in which case the earlier results were incomplete.
+   */
   close(): Promise<void>;
 }
 
-/** The only error that opening or using a store may throw. Any other is a defect. */
+/**
+ * The only error that opening or using a store may throw. Any other error is a bug. The reason
+ * `handles` means that the process has run out of file handles.
+ */
 export class StoreError extends Error {
   override readonly name = 'StoreError';
   constructor(
@@ -182,7 +230,9 @@ export class StoreError extends Error {
   }
 }
 
-/** What the cursor finds, at most `count` entries at a time. Closes it however the loop ends. */
+/**
+ * Yields the cursor's entries, at most `count` at a time. Closes the cursor however the loop ends.
+ */
 export async function* pagesOf(cursor: StoreCursor, count: number) {
   try {
     for (let page; (page = await cursor.next(count)).length > 0;) yield page;
@@ -191,6 +241,7 @@ export async function* pagesOf(cursor: StoreCursor, count: number) {
   }
 }
 
+/** Reads at most `count` entries, and closes the cursor. */
 export async function firstPageOf(
   cursor: StoreCursor,
   count: number,

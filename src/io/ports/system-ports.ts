@@ -3,7 +3,10 @@ import type { Log } from './log.js';
 import { systemRandom, type Random } from './random.js';
 import { systemTimers, type Timers } from './timers.js';
 
-/** The ports that nearly every part needs. The simulation gives each node its own. */
+/**
+ * The ports (interfaces to the outside world) that nearly every component needs. They are injected,
+ * so that the simulation can give each node its own.
+ */
 export interface SystemPorts {
   readonly clock: Clock;
   readonly timers: Timers;
@@ -11,5 +14,5 @@ export interface SystemPorts {
   readonly log: Log;
 }
 
-/** The ports of this machine, without a log. */
+/** The real clock, timers and randomness. The caller must add a log. */
 export const systemPorts = { clock: systemClock, timers: systemTimers, random: systemRandom };

@@ -1,3 +1,6 @@
+// The timer interface that nodes and the SDK use instead of `setTimeout`, its real implementation,
+// and helpers that are built on it.
+
 import nodeTimers from 'node:timers';
 import type { CallSignal } from '../../core/cancellation.js';
 import type { Clock } from './clock.js';
@@ -5,21 +8,21 @@ import type { Clock } from './clock.js';
 /** Cancels a timer. Does nothing if it has already fired. */
 export type CancelTimer = () => void;
 
-/** Timers. The simulation replaces them with virtual time. */
+/** Schedules callbacks. The simulation supplies an implementation that runs on virtual time. */
 export interface Timers {
   /** Calls `action` once, after at least `delayMs`. */
   after(delayMs: number, action: () => void): CancelTimer;
   /** Calls `action` every `intervalMs` until cancelled. It does not keep the process running. */
   every(intervalMs: number, action: () => void): CancelTimer;
   /**
-   * Calls `action` once everything that is ready in this turn of the event loop has run. Callers
-   * use this to collect work into one frame or commit.
+   * Calls `action` at the end of this event loop turn, like `setImmediate`. Callers use this to
+   * batch work into one network message or disk commit.
    */
   turn(action: () => void): void;
 }
 
-// Taken now, so that the fake timers of an application's tests do not hold up requests. Not
-// the globals, which are a browser's under jsdom.
+// Captured at load time, so that fake timers in an application's tests do not stall requests. They
+// come from node:timers, because under jsdom the globals are a browser's.
 const { setTimeout, clearTimeout, setInterval, clearInterval, setImmediate } = nodeTimers;
 
 export const systemTimers: Timers = {
@@ -37,15 +40,17 @@ export const systemTimers: Timers = {
   },
 };
 
-/** A timer that fires later than this shows that the event loop was blocked. */
+/** If a timer fires more than this late, the event loop is considered to have stalled. */
 const STALL_MS = 20;
-/** After a stall a deadline is put off by as long as the stall, up to this time and this often. */
+/** After a stall, a deadline is extended by the length of the stall, up to this limit. */
 const MAX_GRACE_MS = 250;
+/** The maximum number of extensions of one deadline. */
 const MAX_GRACES = 2;
 
 /**
- * Timers for deadlines. After the event loop was blocked, Node.js runs timers before it reads
- * sockets, so a deadline would pass although the answer has come. These let the sockets be read first.
+ * Wraps timers for use as deadlines. After the event loop has been blocked, Node.js runs timers
+ * before it reads sockets, so a deadline could expire although the response has arrived. These
+ * timers let the sockets be read first.
  */
 export function deadlineTimers(timers: Timers, clock: Clock): Timers {
   return {
@@ -75,12 +80,12 @@ export function deadlineTimers(timers: Timers, clock: Clock): Timers {
 const RESOLVED = Promise.resolve();
 
 /**
- * Calls `action` after the current callback has returned and the promises that it resolved or
- * rejected have been handled. This is earlier than {@link Timers.turn}, and no time passes.
+ * Calls `action` after the current callback has returned and the promises that it settled have been
+ * handled. This is earlier than {@link Timers.turn}, and within the same event loop turn.
  */
 export function afterCallback(action: () => void): void {
-  // process.nextTick alone would run before the promises of this callback. From within a
-  // microtask, it runs after all of them. queueMicrotask would cost an AsyncResource.
+  // process.nextTick alone would run before this callback's promises. When called from a microtask,
+  // it runs after all of them. queueMicrotask would allocate an AsyncResource.
   void RESOLVED.then(() => process.nextTick(action));
 }
 
@@ -100,7 +105,7 @@ export function sleep(timers: Timers, delayMs: number, signal?: CallSignal): Pro
   });
 }
 
-/** {@link Timers.turn} as a promise. */
+/** Resolves at the end of this event loop turn. See {@link Timers.turn}. */
 export function nextTurn(timers: Timers): Promise<void> {
   return new Promise((resolve) => {
     timers.turn(resolve);

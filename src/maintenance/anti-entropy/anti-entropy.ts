@@ -1,3 +1,7 @@
+// The anti-entropy scheduler. It decides which peer this node compares its data with next, and
+// keeps statistics for status and metrics. The comparison and repair itself, called an exchange, is
+// in exchange.ts.
+
 import { countPartitions } from '../../core/cluster/partition-set.js';
 import type { Peer } from '../../io/messages/peer.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
@@ -10,37 +14,43 @@ import { Loop, jittered } from '../loop.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
 import type { ChangeBuffer } from '../../replica/commit/change-buffer.js';
 
-/** Maximum length of one comparison. If something is left, the next one follows soon. */
+/** The time limit of one comparison. If it is reached, the peer is compared again soon. */
 const ROUND_MS = 30_000;
 /**
- * Two nodes that were busy or start together would collide again. So each waits for a random
- * fraction of the interval, from SOONEST to SOON.
+ * The range of the random delay before an urgent comparison, as fractions of the anti-entropy
+ * interval. With a fixed delay, two nodes that found each other busy or started together would
+ * collide again.
  */
 const SOONEST = 0.05;
 const SOON = 0.3;
-/** Longest pause of an operator's repair before it asks a busy peer again. */
+/** The longest that an operator's repair waits before it retries a busy peer. */
 const BUSY_PAUSE_MS = 500;
 
 export interface AntiEntropyOptions extends SystemPorts, Parts<'sharedWith' | 'tempo' | 'busy'> {
+  /** Runs this node's comparisons one at a time. */
   readonly turns: ExchangeTurns;
   /** The other members. It is a new array whenever the member list changes. */
   readonly peers: () => readonly Peer[];
-  /** Whether this node serves. If not, it neither asks nor answers. */
+  /** Whether this node is serving. If not, it neither starts comparisons nor responds to them. */
   readonly serving: () => boolean;
-  /** Whether hints are being delivered to that member. Comparing waits until they have arrived. */
+  /** Whether hints are being delivered to that member. If so, comparing with it is postponed. */
   readonly isCatchingUp: (nodeId: string) => boolean;
-  /** While there are watches, this buffer records each comparison that left no difference. */
+  /**
+   * The change buffer that feeds watches. While watched, it records each comparison that left no
+   * difference.
+   */
   readonly changes?: ChangeBuffer;
 }
 
 /** The last comparison with a peer, for status and metrics. */
 export interface PeerComparison {
   readonly nodeId: string;
-  /** Undefined if no comparison has ended yet. The other fields mean nothing then. */
+  /** Undefined if no comparison has ended yet, in which case the other fields are meaningless. */
   readonly endedWallMs: number | undefined;
   readonly durationMs: number;
   readonly end: DialogueEnd;
   readonly reason: string | undefined;
+  /** The number of keys that differed. */
   readonly differing: number;
   /** Bytes sent and received by the comparison. */
   readonly bytes: number;
@@ -66,13 +76,16 @@ const NEVER: Omit<PeerComparison, 'nodeId'> = {
 };
 
 /**
- * Compares this node with its peers, one after another and without end, and repairs what differs
- * (push and pull of Demers et al. 1987). Each interval takes the next connected peer. One that has
- * just connected or was busy comes sooner.
+ * Continuously compares this node with its peers, one at a time, and repairs the differences
+ * (push-pull anti-entropy, Demers et al. 1987). Each interval it picks the next connected peer in
+ * round-robin order. A peer that has just connected or was busy is compared sooner.
  */
 export class AntiEntropy extends Loop<AntiEntropyOptions> {
   protected readonly name = 'comparing with the other replicas';
-  /** Since the start of the node. `rounds` are complete comparisons; `bytesRepaired` go both ways. */
+  /**
+   * Totals since the node started. `rounds` counts complete comparisons, and `bytesRepaired` covers
+   * both directions.
+   */
   readonly totals = {
     rounds: 0,
     pulled: 0,
@@ -84,7 +97,9 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
   readonly #comparisons = new Map<string, PeerComparison>();
   /** Peers that are compared before the others, in order. */
   readonly #urgent = new Set<string>();
+  /** Whether the last peer was picked from `#urgent`. */
   #wasUrgent = false;
+  /** The id of the last peer that was picked in round-robin order. */
   #after = '';
 
   protected pauseMs(): number {
@@ -104,13 +119,19 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     return this.options.peers().map(({ nodeId }) => this.#lastWith(nodeId));
   }
 
-  /** The peer has connected. It may have missed writes, so it is compared soon. */
+  /**
+   * Schedules an early comparison with a peer that has just connected, since it may have missed
+   * writes.
+   */
   connected(nodeId: string): void {
     this.#urgent.add(nodeId);
     this.restartPause();
   }
 
-  /** Compares with every member now, in turn. A busy one is asked again until the deadline. */
+  /**
+   * Compares with every member now, one at a time, at an operator's request. A busy member is
+   * retried until the deadline.
+   */
   async repair(
     deadlineMs: number,
     onProgress?: (nodeId: string, progress: ExchangeProgress) => void,
@@ -142,9 +163,9 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
   }
 
   /**
-   * The next peer to compare with: an urgent one, or the next by id. The two kinds alternate.
-   * Otherwise a peer that is always busy, or that has missed very much, would keep this node from
-   * all others.
+   * Returns the next peer to compare with, alternating between urgent peers and round-robin order
+   * by id. Without alternation, a peer that is always busy or far behind would starve all the
+   * others.
    */
   #next(): Peer | undefined {
     const { peers, sharedWith, isCatchingUp } = this.options;
@@ -183,12 +204,14 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     const { nodeId } = peer;
     this.#urgent.delete(nodeId);
     const before = this.#lastWith(nodeId);
+    // The epoch is defined only while this node serves watches.
     const epoch = options.changes?.watched;
     const beganMs = clock.monotonicMs();
     let theirs: BufferPosition | undefined;
     const peers = options.peers();
     const result = await turns.exchange(peer, options.sharedWith(nodeId), {
-      // Half a digest may hide a difference until a later comparison, and watches rely on this one.
+      // Watches rely on this comparison, so it must not use truncated digests, which can hide a
+      // difference until a later one.
       ...(epoch && { exact: true, onPosition: (told: BufferPosition) => void (theirs = told) }),
       deadlineMs,
       busy: options.busy,
@@ -220,7 +243,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     totals.bytesReceived += bytesReceived;
     totals.bytesRepaired += result.recordBytes;
     if (end === 'complete') totals.rounds += 1;
-    // A peer that was busy has told nothing about differences.
+    // A busy or stopped comparison reveals nothing about differences, so keep the previous result.
     if (end === 'busy' || end === 'stopped') {
       this.#comparisons.set(nodeId, before);
       return;
@@ -244,8 +267,8 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
         `comparing with ${nodeId} ${what}: ${reason}`,
       );
     }
-    // Nothing is logged if nothing was copied. Differences due to a horizon or a damaged record
-    // return each time, and are logged elsewhere.
+    // Log only if something was copied. Differences that are caused by a tombstone GC horizon or a
+    // damaged record recur in every comparison, and are logged elsewhere.
     if (result.recordBytes > 0) {
       const fields = { peer: nodeId, differing, recordBytes: result.recordBytes, durationMs, end };
       log.info(

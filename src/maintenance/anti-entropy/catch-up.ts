@@ -1,11 +1,12 @@
 import type { Clock } from '../../io/ports/clock.js';
 
-/** If no hint was delivered for this long, delivery is stuck. */
+/** Delivery counts as stalled if the number of pending hints has not fallen for this long. */
 const PROGRESS_MS = 2_000;
-/** After this long, comparing starts anyway: new hints may keep coming. */
+/** After this long, anti-entropy starts anyway, because new hints may keep arriving. */
 const LIMIT_MS = 30_000;
 
 interface Flow {
+  /** The number of pending hints at the last check. */
   hinted: number;
   /** When the number of hints was last seen to fall. */
   progressMs: number;
@@ -13,23 +14,26 @@ interface Flow {
 }
 
 /**
- * Whether hints are being delivered to a node that has come back. Comparing with it at the same
- * time would copy the same keys twice.
+ * Tracks whether hinted handoff is still bringing a reconnected node up to date. Anti-entropy skips
+ * that node in the meantime, because running both would copy the same keys twice.
  */
 export class CatchUp {
   readonly #flows = new Map<string, Flow>();
 
-  /** `hintedTo` returns the number of hints for a node. */
+  /** `hintedTo` returns the number of pending hints for a node. */
   constructor(
     private readonly clock: Clock,
     private readonly hintedTo: (nodeId: string) => number,
   ) {}
 
-  /** The node can be reached again, so delivery starts. */
+  /** Restarts the tracking of a node that has reconnected, since hint delivery starts again. */
   connected(nodeId: string): void {
     this.#flows.delete(nodeId);
   }
 
+  /**
+   * Whether the node has pending hints, and their delivery has neither stalled nor run too long.
+   */
   isUnderWay(nodeId: string): boolean {
     const hinted = this.hintedTo(nodeId);
     const nowMs = this.clock.monotonicMs();

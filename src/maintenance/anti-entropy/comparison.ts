@@ -1,3 +1,8 @@
+// Finds the keys on which two replicas differ, for anti-entropy and `kvctl verify`. It first
+// compares the replicas' hash (Merkle) trees, whose levels are partitions, groups and segments (the
+// leaves). It then lists the keys of the differing segments on both sides. It copies nothing
+// itself.
+
 import { hash32 } from '../../core/records/hash.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { compareKeys } from '../../core/scans/key-range.js';
@@ -11,44 +16,58 @@ import type { BufferPosition } from '../../core/watch/resume-token.js';
 import { forEachAtOnce } from '../loop.js';
 import { rebuildAdvice } from '../../core/rebuild-advice.js';
 
-// The numbers below are for a near peer, and grow with the distance (core/load/distance.ts).
+// The limits below apply to a nearby peer. They are multiplied by `pace.latencyScale`, which grows
+// with the round-trip time (core/load/distance.ts).
 
-/** Partitions whose hash trees are compared at the same time. Each takes little work. */
+/** The number of partitions whose hash trees are compared concurrently. Each takes little work. */
 const LOOKS_AT_ONCE = 32;
-/** Partitions whose keys are compared at once. Each holds two lists of up to 256 KiB in memory. */
+/**
+ * The number of partitions whose keys are compared concurrently. Each holds two lists of up to 256
+ * KiB in memory.
+ */
 const PARTITIONS_AT_ONCE = 32;
-/** Fewer while the node serves requests: listing keys reads the disks of both replicas. */
+/**
+ * The limit while the node is serving requests. It is lower because listing keys reads both
+ * replicas' disks.
+ */
 const BUSY_PARTITIONS_AT_ONCE = 1;
-/** Maximum number of segments in one request, so that others need not wait long behind it. */
+/**
+ * The maximum number of segments in one request, so that other requests do not wait long behind it.
+ */
 const SEGMENTS_AT_ONCE = 128;
 
 export interface ComparisonSettings {
   /**
-   * Whether to compare whole digests only. Otherwise halves are sent where they are likely to do;
-   * a difference that they hide is found in a later comparison.
+   * Whether to compare only full digests. If false, half-length digests are sent where they are
+   * likely to suffice. A difference that they hide is found by a later comparison.
    */
   readonly exact: boolean;
-  /** Only differences that are still there after this time are followed up. 0: all are. */
+  /** Only differences that persist for this long are examined further. 0 means that all are. */
   readonly recheckMs: number;
   /** Called with the position of the peer's change buffer at the start, if the peer reports one. */
   readonly onPosition?: ((theirs: BufferPosition) => void) | undefined;
 }
 
 export interface ComparisonOptions extends ComparisonSettings {
-  /** Told how many partitions differ, before any of them is followed up. */
+  /** Called with the number of differing partitions, before their keys are compared. */
   readonly onPartitions?: (count: number) => void;
-  /** Told how some segments of a partition differ. The next segments follow when this resolves. */
+  /**
+   * Called with the differences in a batch of segments. The next batch starts when this resolves.
+   */
   readonly onDifferences: (partition: number, differences: KeyDifferences) => Promise<void>;
-  /** A disk can't be read, so part of a partition is not compared. `reason` is for people. */
+  /**
+   * Called when part of a partition is skipped because a disk cannot be read. `reason` is
+   * human-readable.
+   */
   readonly onUnreadable: (partition: number, nodeId: string, reason: string) => void;
-  /** The partition is finished, as far as it could be compared. */
+  /** Called when a partition has been compared as far as possible. */
   readonly onDone?: (partition: number) => void;
 }
 
 /**
  * Finds the keys on which two replicas differ. Starts with one digest of everything, and follows
- * differences down through partitions, groups and segments. Resolves at the end, or when the
- * dialogue ends.
+ * differences down through partitions, groups and segments. Resolves when it has finished, or when
+ * the session ends early.
  */
 export async function compareReplicas(
   dialogue: Dialogue,
@@ -73,8 +92,8 @@ export async function compareReplicas(
 type DifferingSegments = Map<number, readonly number[]>;
 
 /**
- * Distance allows more partitions at once, but only if their lists of keys are short enough to fit
- * in memory.
+ * Returns how many partitions to compare concurrently. A longer round trip allows more, but only if
+ * their key lists are short enough to fit in memory.
  */
 function partitionsAtOnce({ pace }: Dialogue, segments: DifferingSegments): number {
   const longest = Math.max(...[...segments.values()].map(({ length }) => length));
@@ -83,7 +102,7 @@ function partitionsAtOnce({ pace }: Dialogue, segments: DifferingSegments): numb
   return Math.min(wanted, fitting);
 }
 
-/** Leaves out partitions that no longer differ. */
+/** Returns the differing segments of each partition, omitting partitions that no longer differ. */
 async function segmentsOf(
   dialogue: Dialogue,
   partitions: readonly number[],
@@ -98,9 +117,9 @@ async function segmentsOf(
 }
 
 /**
- * Waits, and then removes from `segments` what no longer differs. So a write in progress costs
- * only a look at hash trees in memory. If a partition differs in exactly the same way as before,
- * nothing was written to it, and its tree is not compared again.
+ * Waits, and then removes from `segments` whatever no longer differs, so that an in-flight write
+ * costs only an in-memory tree comparison. If a partition differs in exactly the same way as
+ * before, nothing was written to it, and its tree is not compared again.
  */
 async function recheck(
   dialogue: Dialogue,
@@ -126,6 +145,9 @@ async function recheck(
   }
 }
 
+/**
+ * Lists the keys of the given segments on both replicas, in batches, and reports the differences.
+ */
 async function compareSegments(
   dialogue: Dialogue,
   partition: number,
@@ -148,6 +170,7 @@ async function compareSegments(
       dialogue.finish({ end: 'failed', reason });
       return;
     }
+    // A replica may list only the first few of the requested segments.
     const listed = Math.min(own.listed, theirs.listed);
     at += listed;
     const compared = new Set(asked.slice(0, listed));
@@ -162,7 +185,7 @@ function describeUnreadable(partition: number, { nodeId, message }: UnreadableRe
   );
 }
 
-/** Removes keys of segments that the other side has not listed yet. */
+/** Removes the keys of segments that the other side has not listed yet. */
 function clip(reply: KeysReply, segments: ReadonlySet<number>): ListedKeys {
   if (reply.listed === segments.size) return reply;
   const isCompared = (key: Uint8Array): boolean => segments.has(segmentOf(hash32(key)));

@@ -1,36 +1,46 @@
+// The repair half of an anti-entropy exchange between two replicas (exchange.ts). It queues the
+// keys that the comparison found to differ, and copies each from the replica with the newer record
+// to the other. `CopyFlow` limits the number of copies in flight, which is called the window.
+
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import { sleep } from '../../io/ports/timers.js';
 import { CopyFlow, type Copy, type CopyEnd, type KeyToCopy } from '../copy-flow.js';
 import type { Dialogue } from './dialogue.js';
 import type { KeyDifference } from './key-difference.js';
 
-/** Maximum number of copies in flight with a near peer. */
+/** The maximum number of copies in flight with a nearby peer. */
 const MAX_WINDOW = 256;
-/** The window while the node serves requests. */
+/** The maximum number of copies in flight while the node is serving requests. */
 const BUSY_WINDOW = 4;
-/** The pause before a replica is asked again that was overloaded. */
+/** The pause before retrying a replica that was overloaded. */
 const OVERLOAD_PAUSE_MS = 20;
-/** Approximate size of a call and of an answer on the wire, without key and record. */
+/** The approximate wire size of a call and of a response, excluding the key and record. */
 const CALL_BYTES = 20;
 const ANSWER_BYTES = 8;
 
-/** What happened to the copies of one partition. */
+/** The outcomes of the copies in one partition. */
 export interface CopyCounts {
-  /** Taken by the own replica, or it had a newer record by then. */
+  /** Records that the local replica stored, or for which it already had a newer one. */
   pulled: number;
-  /** Taken by the peer, or it had a newer record by then. */
+  /** Records that the peer stored, or for which it already had a newer one. */
   pushed: number;
-  /** Refused, because the receiver has committed a tombstone GC horizon that the sender has not. */
+  /**
+   * Records that were rejected because the receiver has committed a tombstone GC horizon that the
+   * sender has not.
+   */
   keptOut: number;
-  /** Keys that one of the two can't read. A list of keys that can't be read counts once. */
+  /** Keys that one of the replicas cannot read. An unreadable key list counts as one. */
   corrupt: number;
 }
 
-/** Copies to each replica of a dialogue what is newer on the other, and counts the results. */
+/**
+ * Copies to each of a session's two replicas whatever is newer on the other, and counts the
+ * results.
+ */
 export class CopyWindow {
   readonly #flow: CopyFlow<CopyGroup>;
   readonly #groups = new Set<CopyGroup>();
-  /** Taken from the end. */
+  /** Keys whose copy has not started yet, used as a stack. */
   #waiting: KeyToCopy<CopyGroup>[] = [];
   #isStopped = false;
 
@@ -63,7 +73,7 @@ export class CopyWindow {
     });
   }
 
-  /** Starts no new copies, and resolves all calls. Later answers are ignored. */
+  /** Starts no new copies, and resolves all pending `copy` calls. Later responses are ignored. */
   stop(): void {
     this.#isStopped = true;
     this.#flow.stop();
@@ -84,7 +94,7 @@ export class CopyWindow {
     } else if (end !== 'absent') {
       if (this.#isRetried(copy, end)) return;
     }
-    // `absent` needs no copy: the record was deleted while it waited.
+    // An `absent` result also finishes the key: its record was deleted while the key was queued.
     copy.of.left -= 1;
     if (copy.of.left > 0) return;
     this.#groups.delete(copy.of);
@@ -118,6 +128,7 @@ export class CopyWindow {
   }
 }
 
+/** The keys of one `copy` call. `resolve` is called when none remain. */
 interface CopyGroup {
   readonly counts: CopyCounts;
   left: number;

@@ -1,3 +1,7 @@
+// The RPC layer of one comparison between two replicas, used by anti-entropy and `kvctl verify`. A
+// `ComparisonSession` sends the requests for digests and key lists, applies timeouts and
+// throttling, counts the traffic, and records how the comparison ended.
+
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
 import type { RpcBody, RpcKind, RpcReply, RpcRequest } from '../../io/messages/peer-rpcs.js';
 import { sleep } from '../../io/ports/timers.js';
@@ -5,34 +9,38 @@ import type { Pace } from '../pace.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
- * Digests are in memory, so an answer that takes longer means that the peer can't be reached.
- * Waiting longer would hold up all other comparisons.
+ * Digests are held in memory, so a slower response means that the peer is unreachable. Waiting
+ * longer would delay all other comparisons.
  */
 const DIGESTS_TIMEOUT_MS = 3_000;
-/** Keys are read from disk. */
+/** Listing keys takes longer, because they are read from disk. */
 const KEYS_TIMEOUT_MS = 10_000;
 const LATE = 'it took too long';
-/** Approximate size of a request or reply on the wire, without its content. */
+/** The approximate wire size of a request or response, excluding its payload. */
 const MESSAGE_BYTES = 40;
 
 /**
  * How a comparison ended.
  *
- * `complete`: all partitions were compared. Differences were copied, or left for a reason that is
- * counted. `busy`: one of the two is comparing with another node; try again soon. `not-ready`: one
- * of them has no hash trees yet. `late`: the deadline passed. `failed`: the peer went away, or a
- * disk failed.
+ * - `complete`: All partitions were compared. Each difference was copied, or skipped for a reason
+ *   that is counted.
+ * - `busy`: One of the replicas is comparing with another node. The caller should retry soon.
+ * - `not-ready`: One of the replicas has no hash trees yet.
+ * - `late`: The deadline passed.
+ * - `stopped`: The caller aborted the comparison.
+ * - `failed`: The peer disconnected, or a disk failed.
  */
 export type DialogueEnd = 'complete' | 'busy' | 'not-ready' | 'late' | 'stopped' | 'failed';
 
-/** A comparison that is not complete says why, for people. */
+/** How a comparison ended, with a human-readable reason if it is incomplete. */
 type Ending =
   | { readonly end: 'complete'; readonly reason?: undefined }
   | { readonly end: Exclude<DialogueEnd, 'complete'>; readonly reason: string };
 
-/** The requests that serve to compare two replicas. */
+/** The RPCs that are used to compare two replicas. */
 type ComparingKind = 'digests' | 'segments' | 'keys';
 
+/** The responses of both replicas to the same request. */
 export interface Both<K extends RpcKind> {
   readonly own: RpcReply<K>;
   readonly theirs: RpcReply<K>;
@@ -44,35 +52,36 @@ export interface UnreadableReplica {
   readonly message: string;
 }
 
-/** Approximate traffic. */
+/** The approximate network traffic of a comparison. */
 export interface Traffic {
-  /** Requests other than copies. */
+  /** The number of requests, excluding record copies. */
   asks: number;
   bytesSent: number;
   bytesReceived: number;
-  /** Bytes of copied records, in both directions. Included in the above. */
+  /** Bytes of copied records, in both directions. They are included in the two totals above. */
   recordBytes: number;
 }
 
 export interface DialogueOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
-  /** The node that asks. */
+  /** The id of the node that sends the requests. */
   readonly from: string;
-  /** Whether this side only takes newer records and sends none. Default: false. */
+  /** Whether this side only pulls newer records and pushes none. Default: false. */
   readonly takes?: boolean;
   readonly placementVersion: number;
+  /** The first replica, which is usually this node's own. */
   readonly self: Peer;
   readonly peer: Peer;
   readonly pace: Pace;
   readonly deadlineMs: number;
   readonly signal: AbortSignal | undefined;
-  /** Shortens the usual timeouts. The comparison fails if one request takes longer. */
+  /** An upper bound on the default timeouts. The comparison fails if any request takes longer. */
   readonly timeoutMs?: number;
 }
 
 /**
- * The requests to two replicas during one comparison. It ends when it is complete, at its
- * deadline, when it is stopped, or when a replica fails. All waiting calls then resolve to
- * undefined, so that their callers return.
+ * Sends the requests of one comparison to its two replicas. The session ends when the comparison
+ * completes, reaches its deadline or is aborted, or when a replica fails. All pending calls then
+ * resolve to undefined, so that their callers return.
  */
 export class Dialogue {
   readonly traffic: Traffic = { asks: 0, bytesSent: 0, bytesReceived: 0, recordBytes: 0 };
@@ -81,10 +90,10 @@ export class Dialogue {
   readonly self: Peer;
   readonly peer: Peer;
   readonly pace: Pace;
-  /** The id of the replica that has failed. */
+  /** The id of the replica whose failure ended the session, if any. */
   failed: string | undefined;
   #end: Ending | undefined;
-  /** Called at the end, to release all waiting calls. */
+  /** Callbacks that release the pending calls when the session ends. */
   readonly #waiting = new Set<() => void>();
   readonly #cancelDeadline: () => void;
   readonly #onAbort = (): void => void this.finish({ end: 'stopped', reason: 'it was stopped' });
@@ -114,7 +123,7 @@ export class Dialogue {
     });
   }
 
-  /** Ends the comparison, unless it has ended already. Returns how it has ended. */
+  /** Ends the session, unless it has already ended. Returns the outcome that took effect. */
   finish(ending: Ending): Ending {
     if (this.#end !== undefined) return this.#end;
     this.#end = ending;
@@ -149,7 +158,7 @@ export class Dialogue {
     return this.#orEnd(this.peer, await this.#requestPeer(kind, request));
   }
 
-  /** Asks both at once, so that the replies describe nearly the same moment. */
+  /** Calls both replicas concurrently, so that the responses describe nearly the same moment. */
   async askBoth<K extends ComparingKind>(
     kind: K,
     request: RpcBody<K>,
@@ -162,8 +171,9 @@ export class Dialogue {
   }
 
   /**
-   * Lists the keys of some segments on both replicas. If one can't read its disk there, the
-   * comparison goes on, as other parts may be readable. Undefined if the comparison has ended.
+   * Lists the keys of some segments (hash tree leaves) on both replicas. If one cannot read that
+   * part of its disk, the session continues, since other parts may be readable. Returns undefined
+   * if the session has ended.
    */
   async listBoth(request: RpcBody<'keys'>): Promise<Both<'keys'> | UnreadableReplica | undefined> {
     const [own, theirs] = await Promise.all([
@@ -182,7 +192,7 @@ export class Dialogue {
     return undefined;
   }
 
-  /** Returns false, and ends the comparison, if a reply has the wrong length. */
+  /** Returns false, and ends the session, if either response has the wrong length. */
   expectBytes(own: Uint8Array, theirs: Uint8Array, length: number): boolean {
     if (own.length === length && theirs.length === length) return true;
     const [nodeId, got] =
@@ -206,7 +216,7 @@ export class Dialogue {
     return reply;
   }
 
-  /** Undefined if the comparison has ended. */
+  /** Sends one request, after any throttling pause. Returns undefined if the session has ended. */
   async #request<K extends ComparingKind>(
     whom: Peer,
     kind: K,
@@ -235,8 +245,8 @@ export class Dialogue {
   }
 
   /**
-   * Resolves with `answer`, or with undefined at the end of the comparison. Promise.race with one
-   * promise for the end would keep every answer in memory until then.
+   * Resolves with the response, or with undefined when the session ends. `Promise.race` against one
+   * shared promise is avoided because it would keep every response in memory until then.
    */
   #untilOver<T>(answer: Promise<T>): Promise<T | undefined> {
     return new Promise((resolve, reject) => {
@@ -248,7 +258,7 @@ export class Dialogue {
   }
 }
 
-/** Approximate size of the content of a message: its bytes, and 2 for each number in a list. */
+/** Estimates the payload size of a message: its byte arrays, plus 2 bytes for each list element. */
 function carriedBytes(message: object): number {
   let bytes = 0;
   for (const value of Object.values(message) as unknown[]) {

@@ -8,19 +8,26 @@ import {
 } from './exchange.js';
 
 export interface ExchangeTurnsOptions extends ExchangePorts {
-  /** Marks this node as busy for other comparisons, until the returned function is called. */
+  /**
+   * Marks this node as busy, so that it declines other nodes' comparisons until the returned
+   * function is called.
+   */
   readonly begin: () => () => void;
 }
 
-/** Runs the comparisons that this node starts one at a time, first come, first served. */
+/**
+ * A first-in, first-out queue that lets a node run one exchange (a comparison and repair between
+ * two replicas) at a time. Anti-entropy, tombstone GC and `kvctl verify` share it.
+ */
 export class ExchangeTurns {
+  /** Resolves when the most recently queued comparison has ended. */
   #last: Promise<unknown> = Promise.resolve();
   #current: AbortController | undefined;
   #stopped = false;
 
   constructor(private readonly options: ExchangeTurnsOptions) {}
 
-  /** Runs {@link exchange} when its turn comes. Waiting counts against its deadline. */
+  /** Queues an exchange with `peer`. Time spent in the queue counts against its deadline. */
   exchange(
     peer: Peer,
     partitions: PartitionSet,
@@ -32,7 +39,10 @@ export class ExchangeTurns {
     );
   }
 
-  /** Runs `compare` when its turn comes. Both `signal` and {@link stop} abort it. */
+  /**
+   * Runs `compare` after all earlier comparisons have ended. Both `signal` and {@link stop} abort
+   * it.
+   */
   take<T>(
     compare: (ports: ExchangePorts, signal: AbortSignal) => Promise<T>,
     signal?: AbortSignal,

@@ -1,3 +1,6 @@
+// An exchange is one comparison and repair between this node's replica and a peer. Anti-entropy,
+// tombstone GC, rebuilds and membership changes all run exchanges.
+
 import { isAtOrBelow, NO_HORIZON } from '../../core/records/horizon.js';
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import type { Peer } from '../../io/messages/peer.js';
@@ -9,11 +12,13 @@ import { Pace } from '../pace.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
- * While clients send requests, a comparison rests three times as long as it works. It is not
- * urgent, and each piece of its work delays requests.
+ * While the node is serving requests, an exchange pauses three times as long as it works. It is not
+ * urgent, and its work delays requests.
  */
 const REST_SHARE = 3;
-/** A write normally reaches all replicas in much less time. */
+/**
+ * The delay before differences are confirmed. A write normally reaches all replicas much sooner.
+ */
 const RECHECK_MS = 50;
 
 const NOTHING_COPIED: CopyCounts = { pulled: 0, pushed: 0, keptOut: 0, corrupt: 0 };
@@ -24,19 +29,24 @@ export interface ExchangePorts extends Pick<SystemPorts, 'clock' | 'timers'> {
 }
 
 /**
- * By default `recheckMs` is 50, so that writes in progress are not copied, and `exact` is true only
- * if there is a `horizon`.
+ * By default, `recheckMs` is 50, so that in-flight writes are not copied, and `exact` is true only
+ * if `horizon` is set.
  */
 export interface ExchangeOptions extends Partial<ComparisonSettings> {
-  /** A time on the monotonic clock. The exchange ends then, however far it has come. */
+  /** The time, on the monotonic clock, at which the exchange ends even if it is unfinished. */
   readonly deadlineMs: number;
-  /** Whether only the own replica gets what is newer on the other. Default: both do. */
+  /**
+   * Whether records are copied only from the peer to the local replica. Default: both directions.
+   */
   readonly onlyPulls?: boolean;
-  /** 16 bytes. Differing keys with a version at or below it are counted separately. */
+  /**
+   * A tombstone GC horizon (a 16-byte version). Differing keys at or below it are counted in
+   * `belowHorizon`.
+   */
   readonly horizon?: Uint8Array;
   /**
-   * Whether the node has client requests to serve, so that the exchange should rest now and then
-   * (pace.ts). Default: never.
+   * Whether the node is serving client requests, in which case the exchange pauses periodically
+   * (pace.ts). Default: never busy.
    */
   readonly busy?: () => boolean;
   readonly signal?: AbortSignal | undefined;
@@ -47,19 +57,21 @@ export interface ExchangeOptions extends Partial<ComparisonSettings> {
 }
 
 export interface ExchangeProgress {
-  /** Partitions that differ, and how many of them are finished. */
+  /** The number of differing partitions. `done` counts those that are finished. */
   readonly partitions: number;
   readonly done: number;
+  /** The number of records that have been copied so far. */
   readonly copied: number;
+  /** The bytes that have been sent and received so far. */
   readonly bytes: number;
 }
 
 /** How one partition differed, and what was done about it. */
 export interface PartitionDifference extends Readonly<CopyCounts> {
   readonly partition: number;
-  /** Keys that differed, without those that one of the two can't read. */
+  /** The number of keys that differed, excluding those that either replica cannot read. */
   readonly differing: number;
-  /** Keys among these whose version, on either side, is at or below `horizon`. */
+  /** The differing keys whose version, on either side, is at or below `horizon`. */
   readonly belowHorizon: number;
   /** Keys that were not copied because of `onlyPulls`. */
   readonly left: number;
@@ -67,20 +79,22 @@ export interface PartitionDifference extends Readonly<CopyCounts> {
 
 export interface ExchangeResult extends Readonly<Traffic> {
   readonly end: DialogueEnd;
-  /** For people. Undefined if complete, unless part of a disk could not be read. */
+  /**
+   * A human-readable explanation. Undefined if the exchange completed and everything was readable.
+   */
   readonly reason: string | undefined;
   /** Partitions that still differ because something was not copied. */
   readonly partitionsLeft: number;
-  /** Only partitions that differed. */
+  /** One entry for each partition that differed. */
   readonly differences: readonly PartitionDifference[];
   readonly durationMs: number;
 }
 
 /**
- * Compares two replicas over some partitions, and copies to each what is newer on the other. First
- * one digest covers everything. Only where digests differ does it go on: to partitions, groups,
- * segments, keys, and records. So the cost grows with the differences (anti-entropy of Demers et
- * al. 1987 over Merkle trees). Never rejects, and always ends by its deadline.
+ * Compares two replicas over some partitions, and copies to each whatever is newer on the other. It
+ * starts with one digest of everything, and descends only where digests differ: to partitions,
+ * groups, segments, keys and records. The cost is therefore proportional to the differences (Merkle
+ * tree anti-entropy, after Demers et al. 1987). Never rejects, and always ends by its deadline.
  */
 export async function exchange(
   ports: ExchangePorts,
@@ -123,13 +137,15 @@ export async function exchange(
 
 type Found = { -readonly [K in keyof PartitionDifference]: PartitionDifference[K] };
 
+/** Accumulates the per-partition counts of one exchange, and reports progress. */
 class Findings {
   readonly #found = new Map<number, Found>();
-  /** Why part of a partition could not be read. */
+  /** Why part of a partition could not be read. Only the first reason is kept. */
   obstacle: string | undefined;
   /** How many partitions differ. */
   partitions = 0;
   #done = 0;
+  /** The number of finished partitions in which no difference remains. */
   #equal = 0;
 
   constructor(

@@ -1,3 +1,6 @@
+// Reads individual keys from all their replicas, and decides whether the replicas agree. `kvctl
+// verify` uses this to confirm the differences that a hash tree comparison found.
+
 import { isAtOrBelow, NO_HORIZON } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
 import { partitionOf } from '../../core/cluster/placement.js';
@@ -19,18 +22,20 @@ type KeyReadPorts = Parts<'clock' | 'placement' | 'peerOf'>;
 export interface KeyCopies {
   readonly key: Uint8Array;
   readonly partition: number;
-  /** The answers of the replicas, in the order of the preference list. */
+  /** The replicas' responses, in the order of the preference list. */
   readonly copies: readonly ReplicaCopy[];
 }
 
 export interface ReadUntil {
   readonly deadlineMs: number;
-  /** For each single read. */
+  /** The timeout of each individual read. */
   readonly timeoutMs: number;
   readonly signal: AbortSignal;
 }
 
-/** Reads the headers of keys from all their replicas, several at once, until it is aborted. */
+/**
+ * Reads the record headers of the keys from all their replicas, in batches, until done or aborted.
+ */
 export async function* readCopies(
   ports: KeyReadPorts,
   keys: readonly Uint8Array[],
@@ -61,8 +66,9 @@ async function readKey(
 }
 
 /**
- * Whether the replicas differ. A replica that has nothing agrees with a tombstone at or below its
- * horizon: it has dropped the same tombstone. A replica that did not answer is ignored.
+ * Returns whether the replicas disagree about the key. A replica with no record agrees with a
+ * tombstone at or below its tombstone GC horizon, because it has dropped the same tombstone. A
+ * corrupt record counts as a difference. A replica that did not respond is ignored.
  */
 export function differ({ copies }: KeyCopies): boolean {
   let newest: Uint8Array | undefined;

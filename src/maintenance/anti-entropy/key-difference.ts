@@ -1,3 +1,8 @@
+// The last step of an anti-entropy comparison: given two replicas' key lists for the same segments
+// (hash tree leaves), it finds the keys that differ and which side is newer. Each list also carries
+// `committed`, the replica's tombstone GC horizon, which is the version up to which it has dropped
+// tombstones.
+
 import { latin1Of } from '../../core/bytes.js';
 import { compareHorizons, isAtOrBelow } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -14,21 +19,25 @@ export interface KeyDifference {
   readonly winner: 'own' | 'theirs';
   /** The header of the newer record. */
   readonly header: Uint8Array;
-  /** The header of the other record; undefined if there is none. */
+  /** The header of the older record, or undefined if that replica has no record. */
   readonly losing: Uint8Array | undefined;
-  /** Whether the other replica would refuse a copy, because it has committed a later horizon. */
+  /**
+   * Whether the replica with the older record would reject a copy, because it has committed a later
+   * horizon.
+   */
   readonly keptOut: boolean;
 }
 
 export interface KeyDifferences {
   readonly keys: readonly KeyDifference[];
-  /** Keys that one of the two can't read. They are not compared until they are repaired. */
+  /** Keys that one of the replicas cannot read. They are not compared until they are repaired. */
   readonly corrupt: readonly Uint8Array[];
 }
 
 /**
- * Compares two lists of the same segments. If one replica has a tombstone and the other nothing,
- * they agree if the tombstone is at or below the other's horizon: it was dropped there.
+ * Compares two key lists for the same segments. If one replica has a tombstone and the other has no
+ * record, they agree if the tombstone is at or below the other's horizon, since it was dropped
+ * there.
  */
 export function keyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDifferences {
   const unreadable = new Map<string, Uint8Array>();
@@ -67,6 +76,7 @@ export function keyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDifferen
     if (order > 0) add(key, 'own', ownHeader, theirHeader);
     else if (order < 0) add(key, 'theirs', theirHeader, ownHeader);
   }
+  // The remaining keys exist only on the local replica.
   for (const [name, at] of ownHeaders) {
     if (unreadable.has(name)) continue;
     add(own.keys[at] as Uint8Array, 'own', own.headers[at] as Uint8Array, undefined);

@@ -1,3 +1,10 @@
+// Walks down the hash (Merkle) trees of two replicas to locate their differences, for
+// comparison.ts. A partition's tree has two levels below its root: groups, and segments, which are
+// the leaves.
+//
+// To save bandwidth, groups and segments can be compared by half-length digests. `wide` requests
+// full digests instead.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import {
   combineDigests,
@@ -14,10 +21,16 @@ import type { BufferPosition } from '../../core/watch/resume-token.js';
 
 const NO_DIGEST = new Uint8Array(TREE_DIGEST_BYTES);
 
-/** The partitions that differ, each with the XOR of both digests, which any write changes. */
+/**
+ * Maps each differing partition to the XOR of its two root digests, which changes with any write.
+ */
 export type DifferingPartitions = ReadonlyMap<number, Uint8Array>;
 
-/** Undefined if the dialogue has ended. */
+/**
+ * Returns the partitions whose root digests differ, or undefined if the session has ended. The peer
+ * is sent one combined digest, and returns its per-partition digests only if that does not match.
+ * `onPosition` receives the position of the peer's change buffer, which watches need.
+ */
 export async function differingPartitions(
   dialogue: Dialogue,
   partitions: PartitionSet,
@@ -44,6 +57,7 @@ export async function differingPartitions(
   return differing;
 }
 
+/** Returns whether the replica can take part in a comparison now. If not, ends the session. */
 function isUsable(dialogue: Dialogue, nodeId: string, reply: RpcReply<'digests'>): boolean {
   if (!reply.ready)
     dialogue.finish({ end: 'not-ready', reason: `${nodeId}: its trees are being rebuilt` });
@@ -53,8 +67,8 @@ function isUsable(dialogue: Dialogue, nodeId: string, reply: RpcReply<'digests'>
 }
 
 /**
- * The segments of a partition whose hash trees differ, in order. Undefined if the dialogue has
- * ended. `exact` compares whole digests; otherwise halves are compared first.
+ * Returns the differing segments of a partition in order, or undefined if the session has ended. If
+ * `exact` is false, half-length digests are compared first.
  */
 export async function differingSegments(
   dialogue: Dialogue,
@@ -72,14 +86,15 @@ async function differingGroups(
   wide: boolean,
 ): Promise<readonly number[] | undefined> {
   const { from } = dialogue;
+  // An empty `groups` list requests the digests of the groups themselves.
   const both = await dialogue.askBoth('segments', { from, partition, groups: NO_BYTES, wide });
   if (both === undefined) return undefined;
   const { own, theirs } = both;
   const width = digestBytes(wide);
   if (!dialogue.expectBytes(own.digests, theirs.digests, GROUPS * width)) return undefined;
   const groups = differingAt(own.digests, theirs.digests, width);
-  // The partition differs, but none of its groups seems to. Either the halves are equal by chance,
-  // or the difference is gone.
+  // If the partition differs but none of its groups does, either the half-length digests collided
+  // or the difference is gone. Full digests tell which.
   return groups.length > 0 || wide ? groups : differingGroups(dialogue, partition, true);
 }
 
@@ -104,13 +119,13 @@ async function segmentsOfGroups(
     segments.push(group * SEGMENTS_PER_GROUP + (index % SEGMENTS_PER_GROUP));
   }
   if (wide || silent.size === 0) return segments;
-  // The group differs, but none of its segments seems to. Either the halves are equal by chance,
-  // or the difference is gone.
+  // Some groups differ although none of their segments does. Either the half-length digests
+  // collided or the difference is gone. Full digests tell which.
   const hidden = await segmentsOfGroups(dialogue, partition, [...silent], true);
   return hidden === undefined ? undefined : [...segments, ...hidden].sort((a, b) => a - b);
 }
 
-/** The positions at which two equally long lists of digests differ. */
+/** Returns the indexes at which two equally long arrays of `width`-byte digests differ. */
 function differingAt(own: Uint8Array, theirs: Uint8Array, width: number): number[] {
   const differing: number[] = [];
   for (let at = 0; at < own.length; at += width) {

@@ -1,3 +1,10 @@
+// Implements `kvctl verify`, a read-only consistency check of the whole cluster. It has two phases:
+//
+// 1. For each partition, one replica (the base) is compared with each of the others by hash trees.
+//    Keys that differ become suspects.
+// 2. After a delay, the suspects are read again from all replicas, and those that still differ are
+//    reported.
+
 import { latin1Of } from '../../core/bytes.js';
 import { hash32 } from '../../core/records/hash.js';
 import { partitionSetOf } from '../../core/cluster/partition-set.js';
@@ -11,14 +18,17 @@ import { Dialogue } from './dialogue.js';
 import type { ExchangeTurns } from './exchange-turns.js';
 import { Pace } from '../pace.js';
 
-/** Differences are checked again after this time, when writes in progress have ended. */
+/** The delay before suspects are read again, which lets in-flight writes finish. */
 const RECHECK_MS = 1_000;
 const BUSY_PAUSE_MS = 250;
 const TIMEOUT_MS = 5_000;
-/** Time reserved at the end for checking differences again. */
+/** The time that is reserved before the deadline for reading the suspects again. */
 const READ_AGAIN_MS = 5_000;
 
-/** Maximum number of keys that are checked again. Further keys count as they were found. */
+/**
+ * The maximum number of keys that are read again. Further keys count as differing without a
+ * recheck.
+ */
 const MAX_SUSPECTS = 100_000;
 
 export interface VerifyPorts extends Parts<'clock' | 'timers' | 'placement' | 'peerOf'> {
@@ -32,8 +42,8 @@ export interface VerifyOptions {
   /** Maximum number of keys in the report; all are counted. Default: 1,000. */
   readonly maxKeys?: number;
   /**
-   * If a replica leaves one question unanswered for this long, it is asked nothing more and counts
-   * as not compared. Default: 5 s.
+   * A replica that does not respond to a request within this time gets no more requests, and is
+   * reported as not compared. Default: 5 s.
    */
   readonly timeoutMs?: number;
   readonly signal?: AbortSignal;
@@ -53,7 +63,7 @@ export interface VerifyReport {
   readonly partitionsCompared: number;
   /** Replicas that could not be compared, or only partly. */
   readonly uncompared: readonly UncomparedReplica[];
-  /** Keys on which replicas differ, and the number of partitions that they belong to. */
+  /** The number of keys on which replicas differ. `partitionsDiffering` counts their partitions. */
   readonly differing: number;
   readonly partitionsDiffering: number;
   /** Some of these keys, in no particular order. */
@@ -63,13 +73,14 @@ export interface VerifyReport {
 export interface UncomparedReplica {
   readonly nodeId: string;
   readonly partitions: number;
-  /** For people. */
+  /** A human-readable explanation. */
   readonly reason: string;
 }
 
 /**
- * Compares all replicas of all partitions, and changes nothing. Hash trees find the differences,
- * so the cost grows with what differs and not with all data. Rejects only if `turns` does.
+ * Compares all replicas of all partitions without changing anything. Hash trees locate the
+ * differences, so the cost depends on how much differs, not on the amount of data. Rejects only if
+ * the exchange queue does.
  */
 export function verify(ports: VerifyPorts, options: VerifyOptions): Promise<VerifyReport> {
   return ports.turns.take(
@@ -87,16 +98,16 @@ interface Pair {
 
 class Verification {
   readonly #placement: Placement;
-  /** Keys that seem to differ, with one character for each byte. */
+  /** Keys that appear to differ, as Latin-1 strings. */
   readonly #suspects = new Set<string>();
   /** By node: the partitions that could not be compared, and the first reason. */
   readonly #uncompared = new Map<
     string,
     { readonly partitions: Set<number>; readonly reason: string }
   >();
-  /** By node: why it is asked nothing more. */
+  /** The nodes that failed and get no more requests, each with the reason. */
   readonly #silent = new Map<string, string>();
-  /** When comparing ends, so that time remains to check the differences again. */
+  /** The deadline of the first phase, which leaves time to read the suspects again. */
   readonly #compareUntilMs: number;
   readonly #timeoutMs: number;
   #differing = 0;
@@ -134,7 +145,7 @@ class Verification {
     };
   }
 
-  /** Compares the pairs. Returns the partitions whose base went silent: they need new pairs. */
+  /** Compares the pairs. Returns the partitions whose base failed, which must be paired again. */
   async #compareAll(pairs: readonly Pair[]): Promise<number[]> {
     const again = new Set<number>();
     for (const [done, pair] of pairs.entries()) {
@@ -158,8 +169,8 @@ class Verification {
   }
 
   /**
-   * Pairs each replica of a partition with one base: this node if possible, otherwise the first
-   * that can be asked.
+   * Pairs each replica of a partition with one base, which is this node if possible and otherwise
+   * the first available replica. Disconnected replicas are recorded as not compared.
    */
   #pairs(partitions: readonly number[]): readonly Pair[] {
     const pairs = new Map<string, Pair>();
@@ -195,7 +206,10 @@ class Verification {
     });
   }
 
-  /** Why the pair was not compared, if so. A busy replica is asked again until the deadline. */
+  /**
+   * Compares one pair, retrying a busy replica until the deadline. Returns the reason if that
+   * failed.
+   */
   async #compare({ base, other, partitions }: Pair): Promise<string | undefined> {
     const { clock, timers, nodeId } = this.ports;
     const deadlineMs = this.#compareUntilMs;
@@ -264,7 +278,10 @@ class Verification {
     return told;
   }
 
-  /** A replica that could not be read again may still differ, so it counts as not compared. */
+  /**
+   * Records failed reads. A replica that could not be read again may still differ, so it counts as
+   * not compared.
+   */
   #noteSilent({ partition, copies }: KeyCopies): void {
     for (const { node, answer } of copies) {
       if (!isReplicaFailure(answer) || answer.code === 'RECORD_CORRUPT') continue;

@@ -1,3 +1,16 @@
+// Decides when this node's replica may serve, at startup and after a data loss. A replica that has
+// forgotten acknowledged writes must not join a quorum, so the node takes one of four paths:
+//
+// - Its folder has data: it waits for members to confirm that the folder is not an old copy
+//   (`#awaitPeers`).
+// - Its folder is empty: it finds out whether it is new or has lost its data (`#join`).
+// - It has lost data (state 'refilling'): it copies the data back (`#rebuild`).
+// - It is empty or has lost data, and the membership has changed: it finds the newest member list
+//   (`#rejoin`).
+//
+// An incarnation is an id that a node changes when it loses data. Members report the one that they
+// remember in the introduction, which is the handshake between two nodes.
+
 import { KvError } from '../../core/errors.js';
 import {
   recordersNeeded,
@@ -16,20 +29,28 @@ import { describeCopyAhead, obstacleOf } from './obstacle.js';
 import type { Rebuild } from './rebuild.js';
 
 const TIMEOUT_MS = 5_000;
-/** Upper bound on a pause, in case an event was missed. */
+/** The longest wait between checks, in case a wake-up was missed. */
 const POLL_MS = 1_000;
-/** If no member of some group answers, the node waits this long before it trusts its data folder. */
+/**
+ * If no member of some replica group responds, the node waits this long before it trusts its data
+ * folder.
+ */
 const ALONE_MS = 30_000;
 /** The pause after a failed attempt. */
 const PAUSE_MS = 200;
 
-/** Another member, as far as it matters for whether this node may serve. */
+/** Another member, as seen by the bootstrap. */
 interface BootstrapPeer extends Peer {
-  /** Whether the peer can be asked who it is, in any state. If `connected`, it serves too. */
+  /**
+   * Whether the peer accepts introductions, in any state. `connected` means that it also serves.
+   */
   readonly reachable: boolean;
 }
 
-/** The member `nodeId` has refused this node, which was in `incarnation` then. */
+/**
+ * A refusal by member `nodeId`, which knows another process under this node's name. `incarnation`
+ * is this node's at that time.
+ */
 interface NameClash extends ReplicaFailure {
   readonly nodeId: string;
   readonly incarnation: Uint8Array;
@@ -40,18 +61,20 @@ export interface BootstrapOptions extends AllParts<'peerOf' | 'busy'> {
   readonly groups: () => readonly ReplicaGroup[];
   readonly peerOf: (nodeId: string) => BootstrapPeer | undefined;
   readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'ahead' | 'from' | 'finish'>;
-  /** Why a node at a new address must not serve yet: `AddressBook.whyCutOff`. */
+  /**
+   * Returns why a node that started at a new address must not serve yet, if so. See `AddressBook`.
+   */
   readonly whyCutOff: () => string | undefined;
-  /** Takes the place of a rebuild once members have changed: `Reconfiguration.rejoin`. */
+  /** Replaces the rebuild once the membership has changed. See `Reconfiguration.rejoin`. */
   readonly rejoin: (signal: AbortSignal) => Promise<Obstacle | undefined>;
 }
 
 /**
- * Decides when the replica may serve: at its start, and after a data loss. core/cluster/replica-groups.ts
- * explains which members it must hear first, and why they are enough.
+ * Runs the startup and recovery state machine. core/cluster/replica-groups.ts explains how many
+ * members must respond first, and why that is enough.
  */
 export class Bootstrap extends Task<BootstrapOptions> {
-  /** Whether a member has said that the first member list may be outdated. */
+  /** Whether a member has reported that the initial member list may be outdated. */
   #heardOfChange = false;
   /** The state that each member last reported. */
   readonly #met = new Map<string, ReplicaState>();
@@ -59,7 +82,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
   readonly #clusters = new Map<string, string>();
   /** Members that refused this node because another one uses its name, each with its refusal. */
   readonly #nameClashes = new Map<string, NameClash>();
-  /** The members that the log last said it waits for. */
+  /** The missing members that were last logged, to avoid repeating the message. */
   #awaited = '';
   readonly #saver = new MemorySaver(this.options);
 
@@ -79,7 +102,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     );
   }
 
-  /** A member has answered an introduction. */
+  /** Called when a member has responded to this node's introduction. */
   met(nodeId: string, reply: IntroductionReply): void {
     this.#met.set(nodeId, reply.state);
     this.#clusters.set(nodeId, reply.clusterIdentity ?? '');
@@ -89,7 +112,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     this.wake.raise();
   }
 
-  /** A member has refused this node, perhaps because another one has its name. */
+  /** Called when a member has refused this node, possibly because another process uses its name. */
   refused(nodeId: string, refusal: ReplicaFailure): void {
     const { incarnation } = this.options.replica;
     if (isNameClash(refusal)) this.#nameClashes.set(nodeId, { ...refusal, nodeId, incarnation });
@@ -107,12 +130,18 @@ export class Bootstrap extends Task<BootstrapOptions> {
     return state === 'waiting' && !isNew && !this.isRefused;
   }
 
-  /** Serves without them. Only an operator can decide that, by a rescue. */
+  /**
+   * Starts serving without waiting for the other members. Only an operator's rescue (a forced
+   * membership change) does this.
+   */
   stopWaiting(): Promise<void> {
     return this.#serve();
   }
 
-  /** A STALE refusal holds only for the incarnation that got it: a new one is rebuilt anyway. */
+  /**
+   * The refusal that currently applies, if any. A STALE refusal (for an outdated folder) applies
+   * only to the incarnation that received it, because a new incarnation is rebuilt anyway.
+   */
   get #nameClash(): NameClash | undefined {
     const { replica } = this.options;
     return [...this.#nameClashes.values()].find(
@@ -145,7 +174,10 @@ export class Bootstrap extends Task<BootstrapOptions> {
     return this.#heardOfChange || this.options.replica.list.mayHaveChanged;
   }
 
-  /** A node without data must find the newest member list. Its partitions are filled afterwards. */
+  /**
+   * Makes one attempt to find the newest member list, for a node without data. Its partitions are
+   * filled afterwards.
+   */
   async #rejoin(): Promise<void> {
     const { servingState } = this.options.replica;
     const { incarnation } = servingState;
@@ -168,7 +200,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     await this.wake.wait(PAUSE_MS);
   }
 
-  /** True, after a wait, while another node serves under this node's name. */
+  /** If another process uses this node's name, suspends serving, waits briefly and returns true. */
   async #hasNameClash(): Promise<boolean> {
     const clash = this.#nameClash;
     if (clash === undefined) return false;
@@ -182,7 +214,10 @@ export class Bootstrap extends Task<BootstrapOptions> {
     return true;
   }
 
-  /** True, after a wait, while another node has this name, or the cluster of this node isn't known yet. */
+  /**
+   * If there is a name clash or the cluster identity is still undetermined, waits briefly and
+   * returns true.
+   */
   async #isBlocked(): Promise<boolean> {
     if (await this.#hasNameClash()) return true;
     if (this.#knowsCluster()) return false;
@@ -191,8 +226,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
   }
 
   /**
-   * Learns which cluster the node belongs to. A single wrong address in the member list must not
-   * decide this, so enough members must say the same. False if that is not so yet.
+   * Adopts the cluster identity that the members report. Enough of them must agree, so that one
+   * wrong address in the member list cannot decide it. Returns false if they disagree or too few
+   * have responded. Returns true otherwise, including when no member has an identity yet.
    */
   #knowsCluster(): boolean {
     const { replica } = this.options;
@@ -208,7 +244,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
       return false;
     }
     const met = new Set(this.#clusters.keys());
-    // A node that serves already was allowed to by an operator, or shares no data with others.
+    // A node that is already serving needs no witnesses: an operator allowed it, or it shares no
+    // data.
     const silent = servingState.state === 'serving' ? [] : this.#withTooFew(met, witnessesNeeded);
     if (silent.length > 0) {
       this.#explainMissing(namesOf(silent, met));
@@ -219,12 +256,12 @@ export class Bootstrap extends Task<BootstrapOptions> {
   }
 
   /**
-   * Decides when a node with data may serve.
+   * Decides when a node that has data may serve.
    *
-   * The folder may be an old copy that was restored. Any member that has talked to the node since
-   * then knows this, so the node waits for one of each group. It waits for the others only
-   * briefly, since they may be down. If nobody answers for 30 seconds, it serves, since all others
-   * may be down.
+   * Its folder may be a restored old copy. Any member that has talked to the node since the copy
+   * was made can detect this, so the node waits for one member of each replica group. It waits only
+   * briefly for the rest, since they may be down. If no member of some group responds for 30
+   * seconds, it serves anyway, since they may all be down.
    */
   async #awaitPeers(): Promise<void> {
     const { clock, tempo, replica } = this.options;
@@ -235,7 +272,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       if (this.signal.aborted || servingState.state !== 'waiting') return;
       if (await this.#hasNameClash()) continue;
       const met = new Set(this.#met.keys());
-      // Members that a rescue has given up will never answer.
+      // Members that a rescue has declared lost will never respond.
       const unmet = this.#others.filter((id) => !met.has(id) && replica.list.layout.has(id));
       const isVouchedFor = this.options
         .groups()
@@ -248,7 +285,10 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
   }
 
-  /** Waits without a limit, because the members do not know the new address and would never call. */
+  /**
+   * Waits for a member to accept this node at its new address. There is no time limit, because the
+   * members do not know that address and would never call it.
+   */
   async #awaitAcceptance(): Promise<void> {
     const { whyCutOff, replica } = this.options;
     for (let why = whyCutOff(); why !== undefined && !this.signal.aborted; why = whyCutOff()) {
@@ -259,8 +299,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
   }
 
   /**
-   * Decides whether an empty folder belongs to a new node or to one that lost its data. It is new
-   * if enough of the others say that they don't remember it.
+   * Decides whether an empty folder belongs to a new node or to one that lost its data. The node is
+   * new if enough other members do not remember it. It serves once enough of them have recorded its
+   * incarnation.
    */
   async #join(): Promise<void> {
     const { replica } = this.options;
@@ -289,7 +330,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
   }
 
-  /** The groups that have fewer members in `heard` than they need. */
+  /** Returns the replica groups that have fewer members in `responded` than they need. */
   #withTooFew(heard: ReadonlySet<string>, needed: (group: ReplicaGroup) => number): ReplicaGroup[] {
     return this.options.groups().filter((group) => countIn(group.others, heard) < needed(group));
   }
@@ -311,7 +352,10 @@ export class Bootstrap extends Task<BootstrapOptions> {
     );
   }
 
-  /** `source` is a member whose data the node can still copy while it waits for the others. */
+  /**
+   * Explains why the rebuild cannot finish. `source` is a member that can still be copied from in
+   * the meantime.
+   */
   #obstacle(missing: readonly string[], source?: string): string {
     const forgot = missing.filter((id) => this.#met.get(id) === 'refilling');
     return source === undefined
@@ -328,7 +372,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     await untilAborted(Promise.all(answers), this.signal);
   }
 
-  /** Whether the member has this node's incarnation on disk. */
+  /** Asks a member to record this node's incarnation on disk. Returns whether it did. */
   async #recordAt(peer: Peer | undefined): Promise<boolean> {
     if (peer === undefined) return false;
     const { clock, replica } = this.options;
@@ -338,7 +382,10 @@ export class Bootstrap extends Task<BootstrapOptions> {
     return !isReplicaFailure(await peer.ask('record-incarnation', request, deadlineMs));
   }
 
-  /** Copies data from one member after another, until all that was confirmed here is back. */
+  /**
+   * Copies data from one member after another, until every write that this node acknowledged is
+   * restored.
+   */
   async #rebuild(): Promise<void> {
     const { peerOf, sharedWith, replica, clock, log } = this.options;
     const { servingState } = replica;
@@ -350,6 +397,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
       servingState.incarnation === incarnation;
     if (!(await this.#saveIncarnation())) return;
     const rebuild = this.options.newRebuild(this.signal);
+    // `sources` are the members that count toward the rebuild. `copiedAhead` are those that were
+    // only copied in advance.
     const sources = new Set<string>();
     const copiedAhead = new Set<string>();
     const beganMs = clock.monotonicMs();
@@ -368,10 +417,12 @@ export class Bootstrap extends Task<BootstrapOptions> {
       const near = lacking.flatMap(({ zoneOthers }) => zoneOthers).sort();
       const candidates = [...new Set([...near, ...lacking.flatMap(({ others }) => others)])];
       const able = candidates.filter((id) => sources.has(id) || peerOf(id)?.connected);
-      // Once others have recorded this incarnation, the former folder counts as outdated. It may
-      // only lie on a volume that is not mounted yet. So a rebuild that cannot end records nothing.
+      // Once others record the new incarnation, the previous folder counts as outdated. That folder
+      // may simply be on a volume that is not mounted yet, so a rebuild that cannot finish records
+      // nothing.
       const canEnd = lacking.every((group) => rebuilds(group, new Set(able)));
-      // If that lasts, it copies ahead, so that it has all that is left should an operator trust it.
+      // If that persists, copy in advance, so that the node has all surviving data in case an
+      // operator decides to trust its folder.
       const mayCopyAhead = clock.monotonicMs() - beganMs >= POLL_MS;
       const next = able.find((id) => !sources.has(id) && (canEnd || !copiedAhead.has(id)));
       if (next === undefined || !canEnd) {
@@ -386,6 +437,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
       if (!isCurrent()) return;
       if (canEnd && mayCopy)
         servingState.explain(`${servingState.cause}; it is being rebuilt from ${next}`);
+      // `from` makes a copy that counts toward the rebuild, whereas `ahead` only prefetches
+      // records.
       const problem = mayCopy
         ? await rebuild[canEnd ? 'from' : 'ahead'](peerOf(next) as Peer, sharedWith(next))
         : { blocked: `${next} could not record that this node lost its data` };
@@ -415,7 +468,10 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
   }
 
-  /** Saves the new incarnation before others record it: a crash could undo it here. */
+  /**
+   * Saves the new incarnation locally before others record it, since a crash could otherwise undo
+   * it here.
+   */
   async #saveIncarnation(): Promise<boolean> {
     try {
       await this.options.replica.servingState.persist();
@@ -433,8 +489,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
 }
 
 /**
- * Saves regularly what was heard of others. Each save raises the commit counter, which others
- * remember. So even without writes, an old copy of the data folder is soon recognized as old.
+ * Periodically saves what this node has learned about the other members. Each save increments the
+ * replica's commit counter, which the others remember. An old copy of the data folder is therefore
+ * soon detectable, even without client writes.
  */
 class MemorySaver extends Loop<BootstrapOptions> {
   protected readonly name = 'noting on disk what was heard of the other members';
@@ -464,6 +521,7 @@ function countIn(ids: readonly string[], set: ReadonlySet<string>): number {
   return ids.filter((id) => set.has(id)).length;
 }
 
+/** Returns the sorted ids of the groups' members that are not in `without`. */
 function namesOf(groups: readonly ReplicaGroup[], without: ReadonlySet<string>): string[] {
   const names = new Set(groups.flatMap(({ others }) => others).filter((id) => !without.has(id)));
   return [...names].sort();

@@ -14,34 +14,43 @@ const TIMEOUT_MS = 10_000;
 
 interface IntentPorts {
   readonly self: Peer;
+  /** `open.intents` lists the intents that the local replica currently stores. */
   readonly promises: Pick<LocalReplica, 'open'>;
   readonly clock: Clock;
   readonly placementVersion: () => number;
 }
 
 /**
- * A rebuild keeps the newest record of each key. If that is a plain write, it may cover an intent
- * that another source has, and that this replica had accepted too. A majority could then miss the
- * intent of a committed transaction. So the replica keeps both, in one record, for a round to settle.
+ * Keeps a rebuild (rebuild.ts) from losing transaction intents, which are a transaction's
+ * provisional writes.
+ *
+ * A rebuild keeps only the newest record of each key. If that is a plain (non-linearizable) write,
+ * it may cover, or hide, an older intent that another source holds and that this replica had also
+ * accepted. A majority could then miss an intent of a committed transaction. The replica therefore
+ * stores both in one record, which a later Paxos round resolves.
  */
 export class CoveredIntents {
+  /** The keys on which an intent was seen, indexed by their Latin-1 string. */
   readonly #keys = new Map<string, Uint8Array>();
   readonly #sources: { readonly source: Peer; readonly partitions: PartitionSet }[] = [];
 
   constructor(private readonly ports: IntentPorts) {}
 
-  /** A source has had an intent on this key. */
+  /** Records that a source had an intent on this key. */
   note(key: Uint8Array): void {
     this.#keys.set(Buffer.from(key).toString('latin1'), Uint8Array.from(key));
   }
 
-  /** The source has been copied. The next one may cover the intents that it has brought. */
+  /**
+   * Records that a source has been copied, and tracks the intents now stored, since the next source
+   * may cover them.
+   */
   copied(source: Peer, partitions: PartitionSet): void {
     this.#sources.push({ source, partitions });
     for (const { key } of this.ports.promises.open.intents) this.note(key);
   }
 
-  /** The records to store after the last source. Rejects with a KvError. */
+  /** Returns the merged records to store after the last source. Rejects with a KvError. */
   async records(wanted: PartitionSet): Promise<KeyRecord[]> {
     const records = await Promise.all(
       [...this.#keys.values()].map((key) => this.#join(key, wanted)),
@@ -49,6 +58,10 @@ export class CoveredIntents {
     return records.filter((record) => record !== undefined);
   }
 
+  /**
+   * Merges the key's newest record with any intent that it covers. Returns undefined unless the
+   * local record is a plain write.
+   */
   async #join(key: Uint8Array, wanted: PartitionSet): Promise<KeyRecord | undefined> {
     const partition = partitionOf(hash32(key));
     if (!hasPartition(wanted, partition)) return undefined;

@@ -19,7 +19,7 @@ import type { Parts } from '../node-parts.js';
 const TIMEOUT_MS = 2_000;
 /** Pauses are partly random, so that two proposers do not keep preempting each other. */
 const PAUSE: Backoff = { baseMs: 50, maxMs: 5_000 };
-/** Only asks how a member has voted. */
+/** An empty ballot, which only queries how a member has voted. */
 const NO_BALLOT: IdentityBallot = { ballot: '', identity: '' };
 
 export interface AgreementOptions extends Parts<'replica' | 'clock' | 'timers' | 'random' | 'log'> {
@@ -30,16 +30,17 @@ export interface AgreementOptions extends Parts<'replica' | 'clock' | 'timers' |
 type Votes = RpcReply<'vote-identity'>;
 
 /**
- * Makes the members agree on one identity for their cluster. Ends when this node knows it.
+ * Runs single-decree Paxos (core/cluster/votes.ts) to choose the cluster identity, a random id that
+ * distinguishes this cluster from others with the same name. It runs from startup until this node
+ * knows the identity.
  *
- * The identity is what a majority of the members accepts in one ballot (core/cluster/votes.ts). A
- * member that has lost its votes could help to choose a second identity.
- *
- * So after a data loss, a member votes only when enough others have recorded its new incarnation
- * and then told it their votes: m - q + 1 of them, if q of m members are a majority. Each majority
- * that it was part of includes one of these. If that one had already voted, its vote is taken
- * over. If it votes later, whoever counts the votes learns of the new incarnation first, and
- * starts again. core/cluster/replica-groups.ts has the same argument for the replicas of a key.
+ * A member that has lost its data has also lost its votes, and could help to choose a second
+ * identity. It therefore votes again only after m - q + 1 others have recorded its new incarnation
+ * (the id that changes with each data loss) and then reported their votes, where q of m members are
+ * a majority. Every majority that it belonged to includes one of them. If that member had already
+ * voted, this node adopts its vote. If it votes later, the proposer learns of the new incarnation
+ * first, and starts again. core/cluster/replica-groups.ts makes the same argument for the replicas
+ * of a key.
  */
 export class IdentityAgreement extends Task<AgreementOptions> {
   readonly #members: readonly Peer[] = [this.options.replica, ...this.options.others];
@@ -72,12 +73,15 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     return reached.length >= majority(this.#members.length);
   }
 
-  /** Whether the node has heard enough votes of others to vote itself. */
+  /**
+   * Collects and adopts the other members' votes. Returns whether this node may now vote itself.
+   */
   async #takeOver(): Promise<boolean> {
     const { replica, others, clock } = this.options;
     const { incarnation } = replica;
     const request = { nodeId: replica.nodeId, incarnation };
-    // A node that waits for its rebuild must not be recorded yet (bootstrap.ts). It only listens.
+    // A node that is waiting for its rebuild must not have its incarnation recorded yet
+    // (bootstrap.ts), so it only reads the votes.
     const onlyListens = replica.servingState.state === 'refilling';
     const told = await this.#all(
       others.map(async (peer) => {
@@ -89,7 +93,7 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     );
     const votes = told.filter((answer) => answer.kind === 'reply');
     if (this.#learnFrom(votes) || onlyListens) return false;
-    // Members of an earlier release do not vote, so they have nothing to tell.
+    // Members on an earlier release do not vote, so they have no votes to report.
     const silent = told.filter((answer) => isReplicaFailure(answer) && isUnknownRpc(answer));
     const group = { others: others.map(({ nodeId }) => nodeId) };
     if (votes.length + silent.length < witnessesNeeded(group)) return false;
@@ -98,7 +102,10 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     return true;
   }
 
-  /** Runs one ballot. Returns whether the identity was decided. */
+  /**
+   * Runs one ballot: a prepare phase with an empty identity, then an accept phase. Returns whether
+   * the identity was decided.
+   */
   async #decide(): Promise<boolean> {
     const { replica, random } = this.options;
     const { version } = replica.memory;
@@ -108,15 +115,16 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     const identity =
       joinVotes(NO_VOTES, promises).identity || hexOf(random.bytes(CLUSTER_IDENTITY_BYTES));
     if ((await this.#poll({ ballot, identity })) === undefined) return false;
-    // A member has lost data in the meantime, and its earlier vote may have been counted.
+    // If a member has lost data in the meantime, a vote that it has forgotten may have been
+    // counted.
     if (replica.memory.version !== version) return false;
     replica.clusterIdentity.learn(identity);
     return true;
   }
 
   /**
-   * The votes of members that accept the ballot. Undefined if they are no majority, or if the
-   * identity is already known.
+   * Sends a ballot to all members, and returns the votes of those that granted it. Returns
+   * undefined if they are not a majority, or if the identity turns out to be decided already.
    */
   async #poll(ballot: IdentityBallot): Promise<readonly Votes[] | undefined> {
     const answers = await this.#all(this.#members.map((peer) => this.#ask(peer, ballot)));
@@ -136,6 +144,7 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     return untilAborted(Promise.all(answers), this.signal);
   }
 
+  /** Adopts the identity if any vote reports it as decided, and returns whether one did. */
   #learnFrom(votes: readonly Votes[]): boolean {
     const decided = votes.find((vote) => vote.decided !== '')?.decided ?? '';
     if (decided !== '') this.options.replica.clusterIdentity.learn(decided);

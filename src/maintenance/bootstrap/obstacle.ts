@@ -1,9 +1,14 @@
+// Builds the status messages that tell an operator why a node that has lost its data cannot finish
+// copying it back, and what to do about it. The bootstrap and partition transfers use them.
+
 const REMOUNT =
   'If their folders still exist, such as on volumes that were not mounted, restart them with those';
 
 /**
- * Why no member can supply the data, and what an operator can do. `forgot` are those of the
- * `missing` members that have lost data too. If this node `isRecorded`, its former folder counts as
+ * Explains why no member can supply the data, and what an operator can do.
+ *
+ * `lostData` lists those of the `missing` members that have also lost data. `isRecorded` means that
+ * other members have recorded this node's data loss, so that its previous folder counts as
  * outdated. That folder still holds its writes, but the operator must tell the node to trust it.
  */
 export function obstacleOf(
@@ -13,7 +18,7 @@ export function obstacleOf(
   isRecorded: boolean,
 ): string {
   const away = missing.filter((id) => !forgot.includes(id));
-  // All nodes that wait for each other must name the same one. If two were started with
+  // All nodes that wait for each other must recommend the same node. If two were started with
   // --trust-folder, their empty folders would outvote one that has data.
   const [trusted] = [nodeId, ...forgot].sort();
   const trust = `restart ${trusted} once with --trust-folder (or QUORATE_TRUST_FOLDER=true), and no other node`;
@@ -30,8 +35,9 @@ export function obstacleOf(
 }
 
 /**
- * The state of a node that copies from `source`, but cannot finish without the `missing` members. It
- * does not offer --trust-folder, because the folder does not yet hold all the data that is left.
+ * Describes a node that is copying from `source`, but cannot finish without the `missing` members.
+ * The message does not suggest --trust-folder, because the folder does not yet hold all the
+ * surviving data.
  */
 export function describeCopyAhead(
   source: string,

@@ -1,3 +1,11 @@
+// Copies data to a replica that has lost it (bootstrap.ts), or that gains partitions in a
+// membership change (members/partition-transfer.ts). The replicas that it copies from are called
+// sources.
+//
+// Besides records, the replica must restore its Paxos promises and its tombstone GC horizons (the
+// versions up to which tombstones have been dropped). Both are suspended during the rebuild, so
+// that the replica accepts every copy, and are adopted from the sources at the end.
+
 import { NO_BYTES, latin1Of } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
@@ -48,42 +56,51 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { hash32 } from '../../core/records/hash.js';
 
 /**
- * Large enough that the overhead of a page is small, and small enough that the source can serve
- * others in between.
+ * The size of a scan page: large enough to keep the overhead low, and small enough that the source
+ * can serve other requests between pages.
  */
 const PAGE_ENTRIES = 4_096;
 const PAGE_BYTES = 1024 * 1024;
-/** Pages grow with the distance, but must fit a frame. */
+/** Pages grow with the round-trip time, but must fit in one network message. */
 const MAX_PAGE_BYTES = 3 * 1024 * 1024;
-/** Requests wait while a page is read and sent. Beside them, pages have this share of the size. */
+/**
+ * The fraction of the page size that is used while serving requests, which wait while a page is
+ * read and sent.
+ */
 const BUSY_PAGE_SHARE = 1 / 4;
 /**
- * Pages applied at the same time, unless distance has made them larger. Together their records
- * fill the group commits, and still fit the queue.
+ * The number of pages that are applied concurrently, or fewer if latency has made the pages larger.
+ * Together, their records fill the group commits and still fit in the write queue.
  */
 const PAGES_AT_ONCE = 3;
 const CALL_TIMEOUT_MS = 10_000;
-/** For comparing with one source, including the copies. */
+/** The time limit for comparing with one source, including the copies. */
 const COMPARE_TIMEOUT_MS = 10 * 60_000;
-/** The pause for a source that is comparing with another node, or building its hash trees. */
+/**
+ * The pause before retrying a source that is comparing with another node or building its hash
+ * trees.
+ */
 const BUSY_PAUSE_MS = 50;
 
 const MALFORMED = 'it sent tombstone GC horizons that cannot be read';
 
 export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
-  /** This replica, which serves nobody during the rebuild. */
+  /** The local replica, which serves no requests for the data that is being rebuilt. */
   readonly self: Peer;
   readonly horizons: Pick<LocalReplica['horizons'], 'setAside' | 'adopt'>;
   readonly promises: Pick<LocalReplica['promiseTransfer'], 'open' | 'setAside' | 'adopt'>;
   readonly sweeper: Pick<LocalReplica['sweeper'], 'rebuild'>;
   readonly placementVersion: () => number;
-  /** If only some partitions are filled, while the node serves others. */
+  /** Set if only some partitions are rebuilt, while the node serves the others. */
   readonly part?: {
     readonly partitions: PartitionSet;
     /** The partitions that are only compared, and not copied in pages first. */
     readonly begun: PartitionSet;
     readonly pace: Pace | undefined;
-    /** How many sources are copied in parallel. Pages shrink by this, to fit the write queue. */
+    /**
+     * The number of sources that are copied in parallel. Pages shrink by this factor, to fit in the
+     * write queue.
+     */
     readonly atOnce?: number;
   };
 }
@@ -96,24 +113,33 @@ interface LocalRecord {
 }
 
 /**
- * Copies back what a replica has lost, from one source after another.
+ * One rebuild. The caller calls {@link from} for each source, and then {@link finish}.
  *
- * If the folder is empty, partitions are first copied in whole pages. Then hash trees find what
- * still differs.
+ * Empty partitions are first bulk-copied in scan pages. A hash tree comparison then finds and
+ * copies whatever still differs.
  */
 export class Rebuild {
-  /** Partitions that were not empty at the start, or are copied already. */
+  /**
+   * Partitions that need no bulk copy, because they were not empty at the start or have been
+   * copied.
+   */
   #begun: PartitionSet | undefined;
-  /** How far the copying of pages has come, so that it can continue after a failure. */
+  /** The progress of the bulk copy, so that it can resume after a failure. */
   #copying: { readonly partitions: PartitionSet; next: Uint8Array } | undefined;
 
-  /** The greatest horizons that any source told, by partition. */
+  /** The highest horizons that any source reported, by partition. */
   readonly #horizons: (HorizonState | undefined)[] = [];
-  /** The ballots that the sources have promised, also by a lease in a record. */
+  /**
+   * The ballots that the sources have promised, including those implied by a ballot lease in a
+   * record.
+   */
   readonly #promises: { readonly key: Uint8Array; readonly ballot: Uint8Array }[] = [];
   /** How many sources have been copied completely, by partition. */
   readonly #sources = new Uint8Array(PARTITIONS);
-  /** By partition and key. There are few, unless much was deleted after the folder was saved. */
+  /**
+   * Records that a source lacks, by partition and key. There are few, unless many keys were deleted
+   * after this folder was saved.
+   */
   readonly #localOnly: (Map<string, LocalRecord> | undefined)[] = [];
   readonly #covered: CoveredIntents;
   readonly #pace: Pace;
@@ -130,16 +156,17 @@ export class Rebuild {
   }
 
   /**
-   * Copies from one source. If that is blocked, it can be called again.
+   * Copies the partitions from one source. If it returns a reason why it is blocked, it can be
+   * called again.
    *
-   * After success, everything that `source` held in these partitions when the call began is on
-   * disk here, or something newer is.
+   * After success, everything that `source` held in these partitions when the call began is on disk
+   * here, or something newer is.
    */
   async from(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
     this.#pace.forgetDistance();
     const problem =
-      // Promises must be read before records. A promise that ends in between is followed by a
-      // record, which is then read.
+      // Promises must be read before records. A promise that is released in between has been
+      // replaced by a record, which is then read.
       (await this.#readPromises(source, partitions)) ??
       (await this.#copyRecords(source, partitions)) ??
       // Horizons must be read after records. Any tombstone that was missing by then lies at or
@@ -153,7 +180,9 @@ export class Rebuild {
     return undefined;
   }
 
-  /** Copies only records, which shortens a later rebuild. Nothing may rely on them. */
+  /**
+   * Prefetches only the records, which shortens a later rebuild. Nothing may rely on these copies.
+   */
   ahead(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
     this.#pace.forgetDistance();
     return this.#copyRecords(source, partitions);
@@ -178,9 +207,9 @@ export class Rebuild {
           isAtOrBelow(local.header, horizons.committed),
       ),
     );
-    // Each deleted record gets a tombstone of the same version, which wins. The horizon then
-    // removes it from disk. An intent on an absent key would win that tie, so intents need the next
-    // version.
+    // Each deleted record is overwritten by a tombstone of the same version, which wins the tie,
+    // and which the horizon later removes from disk. A transaction intent on an absent key would
+    // win that tie instead, so intents need the next version.
     const tombstones = gone.map(({ key, header }) => {
       const version = hasIntent(header) ? successorOf(versionOf(header)) : versionOf(header);
       return { key, record: encodeRecord(key, { version, tombstone: true, value: NO_BYTES }) };
@@ -192,9 +221,10 @@ export class Rebuild {
       await Promise.all(
         heard.map(({ partition, horizons }) => this.ports.horizons.adopt(partition, horizons)),
       );
-      // If a partition has only one other replica, every round needs both. That replica has then
-      // seen all that is copied from it, and its promises leave no doubt. That does not hold
-      // once replicas have changed.
+      // A record below a promised ballot is normally marked as in doubt, and is unreadable until a
+      // Paxos round settles it. That is unnecessary if the partition has only one other replica:
+      // every round needs both, so that replica has seen everything that is copied from it. The
+      // exception does not hold once the replicas have changed.
       const mayDoubt = (partition: number): boolean =>
         this.ports.part !== undefined || this.#sources[partition] !== 1;
       await this.ports.promises.adopt(this.#promises, mayDoubt, partitions);
@@ -252,11 +282,12 @@ export class Rebuild {
   }
 
   /**
-   * Which partitions hold data. The answer is all or none: a folder with data has some in nearly
-   * all.
+   * Returns the partitions that hold data, or undefined if the disk cannot be read. The result is
+   * all or none, because a folder with any data has some in nearly every partition.
    *
-   * The index is rebuilt from the records. A damaged log may have lost an index entry but not its
-   * record. The comparison would miss such a record, and keep it even if it was deleted.
+   * If there is data, the index is also rebuilt from the records. A damaged log may have lost an
+   * index entry but not its record. The comparison would miss such a record, and keep it even if it
+   * was deleted.
    */
   async #partitionsWithData(): Promise<PartitionSet | undefined> {
     const all = allPartitions();
@@ -275,8 +306,9 @@ export class Rebuild {
   }
 
   /**
-   * The comparison copies what was written during the pages. If it takes longer than they did, it
-   * is slower than the writes, and would never catch up. So it rests only for `pacedMs`.
+   * Runs a hash tree comparison, which copies what was written during the bulk copy. If it takes
+   * longer than the bulk copy did, it is slower than the writes and would never catch up. It is
+   * therefore throttled only for the first `pacedMs`.
    */
   async #compare(
     source: Peer,
@@ -291,7 +323,7 @@ export class Rebuild {
         deadlineMs: Math.max(clock.monotonicMs(), pacedUntilMs) + COMPARE_TIMEOUT_MS,
         onlyPulls: true,
         recheckMs: 0,
-        // Half a digest may be equal by chance, and nothing may be missed here.
+        // Half-length digests can collide, and nothing may be missed here.
         exact: true,
         busy: () => clock.monotonicMs() < pacedUntilMs && pace?.busy === true,
         onDifference: (partition, differing) => this.#note(source, partition, differing),
@@ -306,7 +338,7 @@ export class Rebuild {
           };
         return this.#copyDoubted(source, result.differences);
       }
-      // The caller would try again with rests, which is slower still.
+      // Retry here, because the caller would retry with throttling, which is slower still.
       if (result.end === 'late' && pace !== undefined) continue;
       // The reason of a failure names the node that has failed, which may be this one.
       if (result.end === 'failed') return { blocked: result.reason ?? result.end };
@@ -317,10 +349,11 @@ export class Rebuild {
   }
 
   /**
-   * Copies what the source itself holds back because of a promise (replica/paxos/promised-ballots.ts).
-   * Promises are set aside here during a rebuild, so pages bring these records, and the promises
-   * of the source make them just as doubtful here. Waiting for a round to settle them would not
-   * work: with two replicas, the round needs this one.
+   * Copies the records that the source withholds because they are in doubt, that is, below a ballot
+   * that it has promised (replica/paxos/promised-ballots.ts). Scan pages include these records, and
+   * this replica accepts them because its promises are suspended. The source's promises later put
+   * them in doubt here too. Waiting for a Paxos round to settle them would not work: with two
+   * replicas, the round needs this one.
    */
   async #copyDoubted(
     source: Peer,
@@ -332,11 +365,11 @@ export class Rebuild {
   }
 
   /**
-   * Notes a key on which this replica and the source differ.
+   * Records a key on which this replica and the source differ.
    *
-   * A leased record promises ballots to its writer (core/paxos/ballot-lease.ts), and this replica may
-   * have held that record before it lost data. A record that wins here, but that the lease kept
-   * out at the source, is below such a promise.
+   * A record with a ballot lease acts as a promise to its writer (core/paxos/ballot-lease.ts), and
+   * this replica may have held that record before it lost data. If the newer record is one that the
+   * lease would reject, the promise is recorded so that it can be restored.
    */
   #note(source: Peer, partition: number, differing: KeyDifference): void {
     const { key, winner, header, losing } = differing;
@@ -357,7 +390,7 @@ export class Rebuild {
     }
   }
 
-  /** Copies partitions in the order of keys. Each page is applied while the next ones arrive. */
+  /** Bulk-copies partitions in key order. Each page is applied while the next ones are fetched. */
   async #copyPages(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
     if (this.#copying === undefined || compareKeys(this.#copying.partitions, partitions) !== 0) {
       this.#copying = { partitions, next: NO_BYTES };
@@ -384,7 +417,8 @@ export class Rebuild {
       if (rest !== undefined) await rest;
       const next: Uint8Array = scannedTo === undefined ? copying.next : keyAfter(scannedTo);
       coming = scannedTo === undefined || this.signal.aborted ? undefined : ask(next);
-      // Lets the request leave first, so that the source reads while this page is checked.
+      // Yield so that the next request is sent first, and the source reads while this page is
+      // checked.
       await nextTurn(this.ports.timers);
       const isFull = underWay.length >= PAGES_AT_ONCE / this.#pace.widening;
       const failure = isFull ? await awaitOldest() : undefined;
@@ -406,8 +440,8 @@ export class Rebuild {
     limit: number,
   ): Promise<ScanAnswer> {
     const { clock, placementVersion } = this.ports;
-    // The pace keeps the quickest ping, so that a slow first one does not count as distance for
-    // good.
+    // The pacer keeps the fastest ping, so that a slow first one does not permanently inflate the
+    // round-trip time.
     this.#pace.pinged(from.roundTripMs);
     const share = (this.#pace.busy ? BUSY_PAGE_SHARE : 1) * this.#pace.widening;
     const maxBytes = Math.min(PAGE_BYTES * share, MAX_PAGE_BYTES);
@@ -453,7 +487,10 @@ function blockedBy({ nodeId }: Peer, reason: string): Obstacle {
   return { blocked: `${nodeId}: ${reason}` };
 }
 
-/** A copy for a replica that is being filled. It needs no horizon: that replica's are set aside. */
+/**
+ * Builds the call that stores a copy on a replica that is being filled. It carries no horizon,
+ * because that replica's horizons are suspended.
+ */
 export function bareCopy(
   key: Uint8Array,
   keyHash: number,
@@ -473,7 +510,7 @@ export function bareCopy(
   };
 }
 
-/** The ports of a rebuild that are parts of the replica. */
+/** Returns the ports of a rebuild that come from the local replica. */
 export function rebuiltParts(replica: LocalReplica) {
   const { whileRebuilding: self, horizons, sweeper, promiseTransfer: promises } = replica;
   return { self, horizons, sweeper, promises };

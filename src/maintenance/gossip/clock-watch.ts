@@ -1,3 +1,7 @@
+// Detects clock skew. Responses to gossip pings carry the peer's wall time, from which this node
+// estimates each peer's offset. If its own clock is too far from the median, the node enters
+// quarantine, in which it coordinates no writes.
+
 import {
   checkClockHealth,
   findConfirmedTime,
@@ -7,23 +11,26 @@ import type { PingAnswer } from '../../io/messages/peer.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
- * The offset is taken from the ping with the shortest round trip among this many. Its two
- * directions took the most similar time.
+ * The number of samples that are kept per peer. The offset is taken from the one with the shortest
+ * round trip, which has the smallest measurement error.
  */
 const SAMPLES = 8;
 /** Readings older than this are dropped: either clock may have changed since. */
 const FORGET_MS = 10_000;
 /**
- * How long a peer's report confirms that a time has passed. In the largest cluster, gossip can take
- * half of this to return to a member.
+ * How long a peer's reported time counts as evidence that this time has passed. In the largest
+ * cluster, gossip can take half of this to ping the same member again.
  */
 const CONFIRMATION_MS = 60_000;
 /**
- * Tolerance when two readings are compared. Wall clocks have whole milliseconds, and two good
- * clocks drift apart by less than one while readings are kept.
+ * The tolerance for comparing two readings. Wall clocks have millisecond resolution, and two good
+ * clocks drift apart by less than a millisecond while a reading is kept.
  */
 const SLACK_MS = 2;
-/** No clock drifts by `maxDriftMs` divided by this. If one changes by more, it was set. */
+/**
+ * If the wall clock shifts by more than `maxDriftMs` divided by this, it was set, since no clock
+ * drifts that much.
+ */
 const JUMP_PARTS = 10;
 
 export interface ClockWatchOptions extends Pick<SystemPorts, 'clock' | 'log'> {
@@ -32,7 +39,7 @@ export interface ClockWatchOptions extends Pick<SystemPorts, 'clock' | 'log'> {
   readonly maxDriftMs: number;
 }
 
-/** What is known of a peer's clock. The two times are undefined until it has answered. */
+/** What is known of a peer's clock. The two times are undefined until it has responded. */
 export interface WatchedPeer {
   readonly nodeId: string;
   /** The peer's wall clock minus ours. The error is at most half of `roundTripMs`. */
@@ -42,7 +49,7 @@ export interface WatchedPeer {
   readonly quarantined: boolean;
 }
 
-/** What the answer to a ping says about a peer's clock. */
+/** What a ping response reports about the peer's clock. */
 export type ClockReading = Pick<PingAnswer, 'wallMs' | 'quarantined'>;
 
 /**
@@ -50,7 +57,7 @@ export type ClockReading = Pick<PingAnswer, 'wallMs' | 'quarantined'>;
  * this node's wall clock is set, all offsets show it at once.
  */
 interface Sample {
-  /** The peer's wall time minus the own monotonic time, exact to half of the round trip. */
+  /** The peer's wall time minus the local monotonic time, accurate to half of the round trip. */
   readonly baseMs: number;
   readonly roundTripMs: number;
   readonly atMs: number;
@@ -59,7 +66,7 @@ interface Sample {
 interface PeerClock {
   /** From the oldest to the newest. */
   samples: Sample[];
-  /** The wall time in the last answer, and the own monotonic time of its arrival. */
+  /** The wall time in the last response, and the local monotonic time at which it arrived. */
   last: { readonly wallMs: number; readonly atMs: number };
   quarantined: boolean;
 }
@@ -68,14 +75,15 @@ interface PeerClock {
 export class ClockWatch {
   readonly #peerClocks = new Map<string, PeerClock>();
   #health: ClockHealth = { offsetMs: 0, quarantined: false };
-  /** The own wall time minus the monotonic time, when the clock was last evaluated. */
+  /** The local wall time minus the monotonic time, when the clock was last evaluated. */
   #evaluatedBaseMs = Number.NaN;
 
   constructor(private readonly options: ClockWatchOptions) {}
 
-  /** A peer has just answered a ping that was sent at `sentAtMs` (monotonic clock). */
+  /** Records a peer's response to a ping that was sent at `sentAtMs` (monotonic clock). */
   heard(nodeId: string, { wallMs, quarantined }: ClockReading, sentAtMs: number): void {
     const { clock } = this.options;
+    // Nodes that share one clock, as in a test store, have no offsets to measure.
     if (clock.isShared === true) return;
     const atMs = clock.monotonicMs();
     const roundTripMs = atMs - sentAtMs;
@@ -85,7 +93,10 @@ export class ClockWatch {
     this.evaluate();
   }
 
-  /** Evaluates the own clock, without peers that no longer answer. Call it about once a second. */
+  /**
+   * Reevaluates the local clock, ignoring peers that no longer respond. Call it about once a
+   * second.
+   */
   evaluate(): void {
     const { peers, clock, maxDriftMs, log } = this.options;
     const oldestMs = clock.monotonicMs() - FORGET_MS;
@@ -116,18 +127,22 @@ export class ClockWatch {
 
   /** Whether this node's clock is too far from the median, so that it must coordinate no writes. */
   quarantined(): boolean {
-    // If the wall clock was set since the last check, it is evaluated before it stamps a write.
+    // If the wall clock was set since the last evaluation, reevaluate it before it timestamps a
+    // write.
     const jumpMs = Math.abs(this.#ownBaseMs - this.#evaluatedBaseMs);
     if (jumpMs > this.options.maxDriftMs / JUMP_PARTS) this.evaluate();
     return this.#health.quarantined;
   }
 
-  /** The median minus the own clock; 0 if the own clock is as good as any. */
+  /** The median clock minus the local clock, or 0 if the local clock is as good as any. */
   offsetMs(): number {
     return this.#health.offsetMs;
   }
 
-  /** See {@link findConfirmedTime}. Each peer counts with the time that it has last reported. */
+  /**
+   * Returns a wall time that has passed even if some clocks are wrong, based on each peer's last
+   * report. See {@link findConfirmedTime}.
+   */
   confirmedWallMs(): number {
     const { peers, clock } = this.options;
     const oldestMs = clock.monotonicMs() - CONFIRMATION_MS;
@@ -152,7 +167,10 @@ export class ClockWatch {
   }
 }
 
-/** The offset less its measuring error, so that a slow answer alone causes no quarantine. */
+/**
+ * Returns the offset reduced by its measurement error, so that a slow response alone causes no
+ * quarantine.
+ */
 function provenOffsetMs({ baseMs, roundTripMs }: Sample, ownBaseMs: number): number {
   const offsetMs = baseMs - ownBaseMs;
   return Math.sign(offsetMs) * Math.max(0, Math.abs(offsetMs) - roundTripMs / 2);
@@ -166,7 +184,7 @@ function withSample(samples: readonly Sample[], sample: Sample): Sample[] {
   return [...samples.filter(agrees), sample].slice(-SAMPLES);
 }
 
-/** The reading with the shortest round trip, and the newest of those. */
+/** Returns the sample with the shortest round trip, preferring the newest. */
 function bestOf(samples: readonly Sample[]): Sample | undefined {
   return samples.toReversed().sort((a, b) => a.roundTripMs - b.roundTripMs)[0];
 }

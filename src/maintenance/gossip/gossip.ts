@@ -1,3 +1,6 @@
+// The gossip protocol of one node. It detects failed members, and spreads each member's status
+// (alive, suspect or dead) and address as gossip updates that are piggybacked on pings.
+
 import {
   MAX_RUMOURS,
   Membership,
@@ -20,20 +23,25 @@ import type { BackgroundPart } from '../loop.js';
 import { Probe, sleptSince, type ProbePorts } from './probe.js';
 import { Waits } from '../waits.js';
 
-/** Members probed in one round. Up to this number of others, all are probed in each round. */
+/**
+ * The number of members that are probed per round. With at most this many peers, all are probed
+ * every round.
+ */
 const PROBES = 8;
 /**
- * How many of these probes go to suspects. They are soon cleared or declared dead, and the others
- * still get their turn.
+ * How many of a round's probes go to suspects. This clears them or declares them dead quickly,
+ * without starving the other members.
  */
 const SUSPECT_PROBES = 2;
 /** Extra pings in one round, to members that others suspect. */
 const EXTRA_PINGS = 4;
-/** How many others are asked to ping a member that did not answer. */
+/**
+ * How many other members are asked to ping a member that did not respond (SWIM's indirect probe).
+ */
 const RELAYS = 3;
-/** Rounds that a seed has to accept the connection and answer. */
+/** The number of rounds that a seed has to accept the connection and respond. */
 const SEED_ROUNDS = 5;
-/** Seeds that are asked at the same time. */
+/** The number of seeds that are queried at the same time. */
 const SEEDS_AT_ONCE = 8;
 
 /**
@@ -52,22 +60,29 @@ export interface GossipOptions extends SystemPorts {
   readonly peers: readonly Peer[];
   readonly intervalMs: number;
   readonly onRound?: () => void;
-  /** A peer answered a ping. `sentAtMs` is on the monotonic clock. */
+  /** Called when a peer responds to a ping. `sentAtMs` is on the monotonic clock. */
   readonly onPong?: (nodeId: string, pong: PingAnswer, sentAtMs: number) => void;
-  /** Gets the round trip, or undefined without an answer. Feeds circuit breakers and latencies. */
+  /**
+   * Called with a ping's round-trip time, or undefined if there was no response. Feeds circuit
+   * breakers and latency estimates.
+   */
   readonly onPing?: (nodeId: string, roundTripMs: number | undefined) => void;
-  /** What requests should assume about the member from now on. Initially all are alive. */
+  /**
+   * Called with the status that requests should assume for the member from now on. Initially all
+   * are alive.
+   */
   readonly onStatus?: (nodeId: string, believed: MemberStatus) => void;
-  /** The member has moved to another address, and no longer answers at the old one. */
+  /** Called when a member has a new address, and no longer responds at the old one. */
   readonly onMoved?: (nodeId: string, address: string) => void;
   /**
-   * Whether the peer is connected and, as far as known, belongs to this cluster. Peers that do not
-   * exchange only the time with this node. Default: all do.
+   * Whether the peer is connected and, as far as is known, belongs to this cluster. Other peers
+   * exchange only clock readings with this node, not gossip updates. Default: all peers are
+   * recognized.
    */
   readonly isRecognized?: (nodeId: string) => boolean;
-  /** Addresses to ask while a member cannot be reached, in case it has moved. */
+  /** The addresses to query while a member is unreachable, in case it has moved. */
   readonly seeds?: () => readonly string[];
-  /** Asks the node at an address for all that it knows of the members. */
+  /** Requests everything that the node at an address knows about the members. */
   readonly askSeed?: AskSeed;
 }
 
@@ -77,15 +92,15 @@ export type AskSeed = (
 ) => Promise<RpcReply<'members'> | ReplicaFailure>;
 
 /**
- * Failure detector and gossip of one node, by SWIM (Das, Gupta and Motivala 2002; rules in
- * core/cluster/membership.ts).
+ * Implements SWIM (Das, Gupta and Motivala 2002). The status rules are in
+ * core/cluster/membership.ts.
  *
- * Each round pings a bounded number of members, in a new random order for each pass. If one does
- * not answer in its usual time, three others are asked to ping it too. If nobody gets an answer by
- * the end of the round, it is suspected.
+ * Each round pings a bounded number of members. A pass covers all members once, in a new random
+ * order. If a member does not respond in its usual time, three others are asked to ping it too. If
+ * nobody gets a response by the end of the round, it becomes a suspect.
  *
- * A clock that jumps or a process that was paused must not declare others dead. So time is counted
- * in rounds during which this node was awake.
+ * A clock jump or a paused process must not cause others to be declared dead, so time is counted in
+ * rounds during which this node was running.
  */
 export class Gossip implements BackgroundPart {
   readonly #members: Membership;
@@ -93,9 +108,12 @@ export class Gossip implements BackgroundPart {
   readonly #probeOf: ReadonlyMap<string, Probe>;
   readonly #waits: Waits;
   #stopRounds: CancelTimer = () => {};
-  /** What {@link GossipOptions.onStatus} was last told, if it is not `alive`. */
+  /**
+   * The status that was last passed to {@link GossipOptions.onStatus}, for members that are not
+   * `alive`.
+   */
   readonly #reported = new Map<string, MemberStatus>();
-  /** New addresses of members that still answer at their old ones. */
+  /** The new addresses of members that still respond at their old ones. */
   readonly #moves = new Map<string, string>();
   /** The order of members in this pass, and the position in it. */
   #pass: readonly Probe[] = [];
@@ -103,9 +121,13 @@ export class Gossip implements BackgroundPart {
   #rounds = 0;
   #roundAtMs: number;
   #extraPings = EXTRA_PINGS;
+  /** Whether this round may still request a peer's full membership state. */
   #mayAskMembers = true;
   #seedsAsked = 0;
-  /** In the first round, links are still opening. */
+  /**
+   * The first round in which seeds may be queried. Round 1 is skipped, because connections are
+   * still opening.
+   */
   #nextSeedRound = 2;
 
   constructor(private readonly options: GossipOptions) {
@@ -143,7 +165,9 @@ export class Gossip implements BackgroundPart {
     this.#waits.stop();
   }
 
-  /** Takes the news in a ping, and returns the news for its answer. */
+  /**
+   * Handles an incoming ping: applies its gossip updates, and returns the updates for the response.
+   */
   exchange({ from, rumours }: PingRequest): readonly Rumour[] {
     if (!this.#probeOf.has(from)) return [];
     this.#take(rumours.slice(0, MAX_RUMOURS));
@@ -153,7 +177,10 @@ export class Gossip implements BackgroundPart {
     );
   }
 
-  /** Whether this node can reach `target`, for a node that can't (SWIM's indirect probe). */
+  /**
+   * Pings `target` on behalf of a node that cannot reach it (SWIM's indirect probe), and returns
+   * whether it responded.
+   */
   async reaches(target: string, deadlineMs: number): Promise<boolean> {
     if (target === this.options.nodeId) return true;
     return this.#probeOf.get(target)?.ping(deadlineMs) ?? false;
@@ -168,7 +195,7 @@ export class Gossip implements BackgroundPart {
     return this.#members.of(nodeId)?.address;
   }
 
-  /** What this node believes of each member, itself included, sorted by id. */
+  /** Returns this node's view of each member, including itself, sorted by id. */
   beliefs(): readonly MemberBelief[] {
     const nowMs = this.options.clock.monotonicMs();
     return this.#members.all.map((rumour) => ({
@@ -178,8 +205,8 @@ export class Gossip implements BackgroundPart {
   }
 
   /**
-   * A member can be reached now. It is pinged at once. Once in each round, such a member is also
-   * asked for all that it knows.
+   * Pings a member that has just become reachable. At most once per round, such a member is also
+   * asked for its full membership state.
    */
   connected(nodeId: string): void {
     const probe = this.#probeOf.get(nodeId);
@@ -191,7 +218,10 @@ export class Gossip implements BackgroundPart {
     void this.#learnFrom(probe.peer.ask('members', { from: this.options.nodeId }, deadlineMs));
   }
 
-  /** The member has answered a request. If others doubt it, a ping lets it refute that. */
+  /**
+   * Records that a member responded to a request. If it is suspected or declared dead, a ping lets
+   * it refute that.
+   */
   heard(nodeId: string): void {
     const probe = this.#probeOf.get(nodeId);
     if (probe === undefined || this.#waits.stopped) return;
@@ -222,8 +252,8 @@ export class Gossip implements BackgroundPart {
       this.#reportStatus(this.#probeOf.get(nodeId));
     }
     for (const probe of this.#targets()) {
-      // In the first round links are still opening, so a missing answer is no reason to suspect
-      // anybody.
+      // In the first round, connections are still opening, so a missing response is no reason for
+      // suspicion.
       if (this.#rounds === 1) void probe.ping(nowMs + intervalMs);
       else void probe.run(() => this.#relaysFor(probe));
     }
@@ -249,7 +279,10 @@ export class Gossip implements BackgroundPart {
     return targets;
   }
 
-  /** Others are asked only about a member that was believed alive. */
+  /**
+   * Picks the members that will ping this one indirectly. There are none unless it is currently
+   * considered alive.
+   */
   #relaysFor({ nodeId }: Probe): readonly Probe[] {
     if (this.#members.of(nodeId)?.status !== 'alive') return [];
     const able = this.#probes.filter(
@@ -296,14 +329,14 @@ export class Gossip implements BackgroundPart {
       this.#followMove(nodeId);
     }
     this.#reportStatus(probe);
-    // Another node can't reach it. If this node can, the ping tells it of the suspicion, and it
-    // can refute it.
+    // Another node cannot reach this member. If this node can, the ping notifies the member of the
+    // suspicion, so that it can refute it.
     if (status !== 'alive') this.#pingOutOfTurn(probe);
   }
 
   /**
-   * Follows a move only once the old address no longer answers. The news may come from another
-   * node with the same name.
+   * Switches to a member's new address, but only once the old one no longer responds. The update
+   * may have come from another process with the same name.
    */
   #followMove(nodeId: string): void {
     const address = this.#moves.get(nodeId);
@@ -318,7 +351,7 @@ export class Gossip implements BackgroundPart {
     void probe.ping(this.options.clock.monotonicMs() + this.options.intervalMs);
   }
 
-  /** Whether the member has answered this node since its status last changed. */
+  /** Whether the member has responded to this node since its status last changed. */
   #hasAnswered(nodeId: string): boolean {
     const heardAtMs = this.#probeOf.get(nodeId)?.heardAtMs ?? -Infinity;
     return heardAtMs >= this.#members.sinceMs(nodeId);
@@ -336,8 +369,9 @@ export class Gossip implements BackgroundPart {
   }
 
   /**
-   * First-hand knowledge counts more than rumours. A member that has answered since the rumour is
-   * alive. One whose link still works is at most suspected, until that link fails too.
+   * Direct observation overrides gossip. A member that has responded since its status changed is
+   * alive. A member whose connection still works is at most a suspect, until that connection or a
+   * probe fails.
    */
   #statusOf({ nodeId, peer, missedAtMs }: Probe): MemberStatus {
     const status = this.#members.of(nodeId)?.status ?? 'alive';
@@ -357,7 +391,10 @@ export class Gossip implements BackgroundPart {
     return drawn.slice(0, size);
   }
 
-  /** While a member cannot be reached, asks the seeds that are not connected anyway where it is. */
+  /**
+   * While any member is unreachable, asks seeds for its address. Seeds that are already connected
+   * are skipped.
+   */
   #askSeeds(): void {
     const { nodeId, seeds, askSeed, clock, intervalMs } = this.options;
     if (askSeed === undefined || this.#rounds < this.#nextSeedRound) return;

@@ -1,24 +1,32 @@
+// Probes one member for the SWIM failure detector (gossip.ts): first with a direct ping, and then,
+// if the response is late, indirectly through other members, called relays. A round is one gossip
+// interval.
+
 import { FailureDetector } from '../../core/cluster/failure-detector.js';
 import { MAX_RUMOURS, type Rumour } from '../../core/cluster/membership.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { Peer, PingAnswer } from '../../io/messages/peer.js';
 import type { Waits } from '../waits.js';
 
-/** As parts of the interval between rounds: see {@link FailureDetector}. */
+/** The timeout before any round trip has been measured is the gossip interval divided by this. */
 const UNTRIED_PARTS = 3;
-const DEVIATION_PARTS = 40;
-/** On the slowest link, others are asked to ping after this many rounds. */
-const SLOWEST_ROUNDS = 5;
 /**
- * Others that are asked to ping get this multiple of the link's usual time, since their answer
- * takes a longer way.
+ * The smallest standard deviation that {@link FailureDetector} assumes is the interval divided by
+ * this.
  */
+const DEVIATION_PARTS = 40;
+/** The maximum timeout of a direct ping, in rounds, however slow the link is. */
+const SLOWEST_ROUNDS = 5;
+/** Relays get this multiple of the direct ping's timeout, since their path is longer. */
 const RELAY_SHARE = 1.5;
-/** As a part of a round. A probe ends before the next round, so that each round can start one. */
+/**
+ * The fraction of a round that a probe lasts. It ends before the next round, so that each round can
+ * start one.
+ */
 const PROBE_SHARE = 0.9;
 /**
- * If a timer is late by more than a round divided by this, the process was paused. Missing answers
- * then say nothing about others.
+ * If a timer is late by more than a round divided by this, the process was paused. Missing
+ * responses then say nothing about other members.
  */
 const SLEPT_PARTS = 2;
 
@@ -30,14 +38,14 @@ export interface ProbePorts {
   readonly intervalMs: number;
   readonly clock: Clock;
   readonly waits: Waits;
-  /** The news to send with a ping to the member. */
+  /** Returns the gossip updates to send with a ping to the member. */
   readonly news: (nodeId: string) => readonly Rumour[];
-  /** Takes the news in the member's answer; their number is bounded. */
+  /** Applies the gossip updates in the member's response. Their number is bounded. */
   readonly take: (from: string, rumours: readonly Rumour[]) => void;
   readonly onPong: (nodeId: string, pong: PingAnswer, sentAtMs: number) => void;
   readonly onPing: (nodeId: string, roundTripMs: number | undefined) => void;
   readonly onAnswered: (probe: Probe) => void;
-  /** Neither this node nor others that were asked could get an answer. */
+  /** Called when neither this node nor any relay got a response. */
   readonly onMissed: (probe: Probe) => void;
 }
 
@@ -46,10 +54,10 @@ export function sleptSince(dueAtMs: number, nowMs: number, intervalMs: number): 
   return nowMs - dueAtMs > intervalMs / SLEPT_PARTS;
 }
 
-/** What a node knows first-hand about one other member. */
+/** Probes one other member, and holds what this node has directly observed about it. */
 export class Probe {
   readonly nodeId: string;
-  /** When the member last answered anything; -Infinity if never. */
+  /** When the member last responded to anything, or -Infinity if never. */
   heardAtMs = -Infinity;
   /** When a probe last failed, both directly and through others. */
   missedAtMs = -Infinity;
@@ -75,7 +83,10 @@ export class Probe {
     return this.#ping !== undefined;
   }
 
-  /** Sends a ping, or joins the one in progress. True if it was answered. Never rejects. */
+  /**
+   * Sends a ping, or joins the one in flight. Resolves to true if the member responded. Never
+   * rejects.
+   */
   ping(deadlineMs: number): Promise<boolean> {
     if (this.#ping !== undefined) return this.#ping;
     if (!this.peer.connected || this.ports.waits.stopped) return UNREACHED;
@@ -86,15 +97,15 @@ export class Probe {
     return ping;
   }
 
-  /** The member has answered a ping or anything else. */
+  /** Records that the member responded to a ping or any other call. */
   answered(): void {
     this.heardAtMs = this.ports.clock.monotonicMs();
     this.ports.onAnswered(this);
   }
 
   /**
-   * Pings the member. If the answer is late, `relays` are asked to ping it too. The probe has
-   * failed if nobody gets an answer by the end of the round, or a little later on a slow link.
+   * Pings the member. If the response is late, `relays` are asked to ping it too. The probe fails
+   * if nobody gets a response by the end of the round, or a little later on a slow link.
    */
   async run(relays: () => readonly Probe[]): Promise<void> {
     if (this.#probing) return;
@@ -107,10 +118,10 @@ export class Probe {
     const reached =
       (await waits.within(direct, beganAtMs + timeoutMs)) ||
       (await waits.within(this.#reachedBy(relays(), direct, endAtMs), endAtMs)) ||
-      // Nobody has reached it yet, but its own answer may still come in time.
+      // Nobody has reached the member yet, but it may still respond to another call in time.
       (await waits.until(endAtMs));
     const slept = sleptSince(endAtMs, clock.monotonicMs(), intervalMs);
-    // If the link was opened in the meantime, another ping is in progress.
+    // If the connection was opened in the meantime, another ping is in flight.
     const answers = reached || (await (this.#ping ?? UNREACHED));
     this.#probing = false;
     if (answers || slept || waits.stopped || this.heardAtMs >= beganAtMs) return;
@@ -153,7 +164,7 @@ export class Probe {
   }
 }
 
-/** True as soon as one answer is true; false if none is. */
+/** Resolves to true as soon as one promise does, or to false if none does. */
 function anyOf(answers: readonly Promise<boolean>[]): Promise<boolean> {
   return new Promise((resolve) => {
     let open = answers.length;

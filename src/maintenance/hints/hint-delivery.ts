@@ -1,3 +1,7 @@
+// The delivery side of hinted handoff. A hint notes that another node, the target, missed a write
+// to a key. It holds only the key (in memory, as a string called a mark), so delivery reads the
+// key's current record from the local replica and sends that.
+
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
 import type { ErrorCode } from '../../core/errors.js';
@@ -9,18 +13,21 @@ import { Loop } from '../loop.js';
 import type { Parts } from '../node-parts.js';
 import { Pace } from '../pace.js';
 
-/** How often hints are tried again that could not be delivered. */
+/** How often undelivered hints are retried. */
 const POLL_MS = 500;
-/** Maximum number of records in flight to a near target, and the same beside requests. */
+/**
+ * The maximum number of records in flight to a nearby target. `BUSY_WINDOW` applies while serving
+ * requests.
+ */
 const MAX_WINDOW = 512;
 const BUSY_WINDOW = 256;
 /**
- * A node that has come back should soon have what it missed, so delivery rests only a quarter as
- * long as it works.
+ * While serving requests, delivery pauses only a quarter as long as it works, because a returning
+ * node should catch up quickly.
  */
 const REST_SHARE = 0.25;
 
-/** Refusals that may go away, so the hint is kept. After any other refusal it is dropped. */
+/** Errors that may be temporary, so the hint is kept. After any other rejection, it is dropped. */
 const PASSING: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'UNAVAILABLE',
   'OVERLOADED',
@@ -44,12 +51,12 @@ export interface HintDeliveryOptions extends Parts<'clock' | 'timers' | 'log' | 
 }
 
 /**
- * Delivers hints as soon as their target can be reached. It sends the record as it is now, with
- * this replica's committed horizon.
+ * Delivers hints as soon as their target is reachable. Each record is sent with this replica's
+ * committed tombstone GC horizon.
  *
- * A target that is slow, or has just come back, must not be overloaded. So the number of records
- * in flight follows how it answers (core/load/aimd-window.ts). If this node has requests to serve,
- * delivery rests now and then.
+ * A target that is slow or has just restarted must not be overloaded, so the number of records in
+ * flight adapts to its response times (core/load/aimd-window.ts). While this node is serving
+ * requests, delivery pauses periodically.
  */
 export class HintDelivery extends Loop<HintDeliveryOptions> {
   protected readonly name = 'the delivery of hints';
@@ -63,12 +70,12 @@ export class HintDelivery extends Loop<HintDeliveryOptions> {
     for (const nodeId of this.options.holder.hints.targets()) this.#deliver(nodeId, false);
   }
 
-  /** The node has come back, so its hints are delivered now. */
+  /** Starts delivering to a node that has just reconnected. */
   onConnected(nodeId: string): void {
     this.#deliver(nodeId, true);
   }
 
-  /** Records in flight may still be answered. */
+  /** Stops all deliveries. Responses to records in flight may still arrive. */
   override stop(): Promise<void> {
     for (const delivery of this.#deliveries.values()) delivery.stop();
     return super.stop();
@@ -76,6 +83,7 @@ export class HintDelivery extends Loop<HintDeliveryOptions> {
 
   #deliver(nodeId: string, isNewConnection: boolean): void {
     const peer = this.options.peerOf(nodeId);
+    // A node without a peer is no longer a member, so its hints are dropped.
     if (peer === undefined) return this.options.holder.hints.forsake(nodeId);
     if (this.#deliveries.get(nodeId)?.peer !== peer)
       this.#deliveries.set(nodeId, new TargetDelivery(peer, this.options));
@@ -83,12 +91,16 @@ export class HintDelivery extends Loop<HintDeliveryOptions> {
   }
 }
 
+/** Delivers the hints for one target. */
 class TargetDelivery {
   readonly #pace: Pace;
   readonly #flow: CopyFlow<Mark>;
-  /** Whether delivery waits for the next try. */
+  /** Whether delivery is suspended after a failure, until the next poll or reconnection. */
   #isHeldUp = false;
-  /** Keys delivered since the target came back; undefined once it has all. */
+  /**
+   * The number of keys that were delivered since the target reconnected, or undefined once it has
+   * caught up.
+   */
   #brought: number | undefined;
 
   constructor(
@@ -149,7 +161,7 @@ class TargetDelivery {
     if (hints.hintedTo(nodeId) === 0) this.#tell();
   }
 
-  /** Logs once, when a target that came back has all it missed. */
+  /** Logs once, when a reconnected target has received everything that it missed. */
   #tell(): void {
     const keys = this.#brought ?? 0;
     this.#brought = undefined;
@@ -163,7 +175,8 @@ class TargetDelivery {
 
   #isForGood(copy: Copy<Mark>, { kind, code }: ReplicaFailure): boolean {
     const { holder } = this.options;
-    // Holder or target has left the partition. The end of the member change makes replicas equal.
+    // The holder or the target has left the partition. The membership change synchronizes the
+    // replicas before it ends.
     if (this.options.shares?.(this.peer.nodeId, partitionOf(copy.keyHash)) === false) return true;
     if (copy.answeredBy !== holder) return kind === 'refused' && !PASSING.has(code);
     // A failed read need not mean a failed disk: only one block may be damaged.

@@ -1,3 +1,7 @@
+// Both sides of the `store-hints` RPC, which is part of hinted handoff. A hint notes that one
+// replica, the target, missed a write to a key. It holds only the key, so it must be stored by a
+// replica that has the record, the holder.
+
 import { checkKey, type Limits } from '../../core/limits.js';
 import { DONE } from '../../io/messages/peer-rpcs.js';
 import { isReplicaFailure } from '../../io/messages/peer.js';
@@ -8,7 +12,10 @@ import type { Parts } from '../node-parts.js';
 
 /** Keys wait this long, so that several for the same holder and target can be sent together. */
 const BATCH_MS = 10;
-/** The most bytes of keys in a request. Only one is in flight, so it takes a round trip's worth. */
+/**
+ * The maximum bytes of keys in one request. Only one request is in flight per batch, so it must
+ * carry a round trip's worth of keys.
+ */
 const BYTES_AT_ONCE = 1024 * 1024;
 const TIMEOUT_MS = 5_000;
 /** Bound on all keys that are waiting or being sent. */
@@ -19,6 +26,7 @@ interface HintsFor {
   readonly holder: string;
   readonly target: string;
   keys: Uint8Array[];
+  /** Whether a send is scheduled or in flight. */
   isTelling: boolean;
 }
 
@@ -29,14 +37,18 @@ interface HintsFor {
  */
 export class HintHolders {
   readonly #batches = new Map<string, HintsFor>();
+  /** The number of keys that are queued or being sent. */
   #keys = 0;
-  /** Hints that were lost, or may have been. */
+  /** The number of hints that were lost, or may have been. */
   dropped = 0;
   #isStopped = false;
 
   constructor(private readonly options: Parts<'clock' | 'timers' | 'peerOf'>) {}
 
-  /** `holder` has the record, and `target` missed it. */
+  /**
+   * Queues a hint for `holder`, which has the key's record, to deliver to `target`, which missed
+   * it.
+   */
   keepHint(holder: string, target: string, key: Uint8Array): void {
     if (this.#isStopped || this.#keys >= MAX_KEYS) {
       this.dropped++;
@@ -84,7 +96,7 @@ export class HintHolders {
   }
 }
 
-/** Answers `store-hints`, by which other nodes ask this replica to keep hints. */
+/** Creates the handler for `store-hints`, with which other nodes ask this replica to keep hints. */
 export function answerHintRequests(
   hints: Hints,
   limits: Limits,

@@ -4,9 +4,10 @@ import type { Peer, ReadCall } from '../../io/messages/peer.js';
 const FIRST_MS = 1_000;
 
 /**
- * Shortens the timeouts of calls after a switch. Requests may be waiting for that work, and one
- * lost call would hold it up for longer than their own timeout. The limit doubles after each
- * attempt that has reached it, so a slow source is still read in the end.
+ * Caps the timeouts of calls to the nodes that data is copied from, once a membership change has
+ * switched to the new replicas. Client requests may be waiting for that copy, and one lost call
+ * would otherwise delay it beyond their own timeouts. The cap doubles after each attempt that times
+ * out, so a slow source is still read eventually.
  */
 export class AdaptiveTimeout {
   #limitMs = FIRST_MS;
@@ -14,7 +15,10 @@ export class AdaptiveTimeout {
 
   constructor(private readonly clock: Clock) {}
 
-  /** The source, for one attempt. */
+  /**
+   * Returns a proxy of `source` with capped timeouts, for use in one attempt. A new member list
+   * version resets the cap.
+   */
   wrap(source: Peer, listVersion: number): Peer {
     if (listVersion !== this.#listVersion) this.#limitMs = FIRST_MS;
     this.#listVersion = listVersion;

@@ -1,3 +1,10 @@
+// Stores the members' addresses in the data folder, because gossip forgets them when all nodes
+// stop. It also keeps a clone, which is a node that was started on a copy of another node's folder,
+// from joining the original's cluster.
+//
+// Addresses come from three places: the agreed member list ("listed"), this node's settings
+// ("given"), and gossip. A seed is an address that is only asked where the members are.
+
 import type { Rumour } from '../../core/cluster/membership.js';
 import type { Member } from '../../core/cluster/placement.js';
 import { addressAmong, areApart, NO_ADDRESS } from '../../core/members/addresses.js';
@@ -13,46 +20,58 @@ type BookSettings = Pick<
   'node' | 'address' | 'listensAt' | 'given' | 'seeds' | 'trustFolder'
 >;
 
-/** Release 0.4.0 stores and reads only the first two fields, and no entry of the node itself. */
+/**
+ * What is stored, as JSON, about one node. Release 0.4.0 uses only the first two fields, and has no
+ * entry for the node itself.
+ */
 interface Entry {
-  /** What the member list says. */
+  /** The address in the member list. */
   readonly listed: string;
+  /** The address that is in use. */
   readonly address: string;
-  /** What the settings said at the last start. */
+  /** The address in this node's settings at its last start. */
   readonly given?: string | undefined;
   /**
-   * The member has not accepted this node since this node got a new address. For the node itself:
-   * no member has, and it listens elsewhere, so its address may still be that of its original.
+   * For another member: it has not accepted this node since this node's address changed. For the
+   * node itself: it listens at a new address but advertises the old one, which may still belong to
+   * its original, and no member has accepted it yet.
    */
   readonly isUnconfirmed?: boolean | undefined;
   /** Where the member was before this node moved. Kept until any member has accepted this node. */
   readonly formerAddress?: string | undefined;
   /** Only for the node itself: its seeds and given addresses when a member last accepted it. */
   readonly contacts?: readonly string[] | undefined;
-  /** Only for the node itself. */
+  /** Only for the node itself: the address that it listens on. */
   readonly listensAt?: string | undefined;
-  /** Only for the node itself: when it got its address, the settings gave all others new ones too. */
+  /**
+   * Only for the node itself: the settings gave all the other members new addresses at the same
+   * time as this node, as in a cloned cluster.
+   */
   readonly isApart?: boolean | undefined;
 }
 
 /**
- * Where a node looks for the members. It is kept on disk, because gossip forgets addresses when all
- * nodes stop.
+ * Decides at which addresses a node looks for the members, and which seeds it trusts.
  *
- * A node that starts at a new address has moved, or runs on a copy of the folder. It cannot tell
- * which, and for a copy every address in the folder leads to the original cluster. So:
+ * A node that starts at a new address has either moved or is a clone. It cannot tell which, and for
+ * a clone, every address in the folder leads to the original cluster. Hence these rules:
  *
- * - An address that has changed in the settings wins over the folder.
+ * - An address that has changed in the settings overrides the one in the folder.
  * - At a new address, the node does not connect to members that its settings do not name.
- * - If its own address is the only new one in its settings, it asks them as seeds, which changes nothing
- *   there. It believes one that has seen it go down. Until a member accepts it, it does not serve.
- * - A trusted or damaged folder never asks them. It has a new incarnation, so they could not tell that
- *   it is older than its original, and would accept it whenever the original restarts.
- * - It passes the address of a member on only after that member has accepted it.
+ * - If its own address is the only new one in its settings, it queries those members as seeds,
+ *   which has no effect on them. It trusts one that has seen it go down. It does not serve until a
+ *   member accepts it.
+ * - A node whose folder is damaged or was started with --trust-folder never queries them. It has a
+ *   new incarnation (the id that changes with a data loss), so they could not tell that it is older
+ *   than its original, and would accept it whenever the original restarts.
+ * - It passes on a member's address only after that member has accepted it.
  * - If all addresses have changed at once, it ignores seeds that know none of the new ones.
  */
 export class AddressBook {
-  /** Former addresses that the settings have replaced. They are asked as seeds, in case of a mistake. */
+  /**
+   * Former addresses that the settings have replaced. They are queried as seeds, in case the
+   * settings are wrong.
+   */
   readonly replaced: string[] = [];
   #entries: Map<string, Entry>;
 
@@ -78,8 +97,9 @@ export class AddressBook {
   }
 
   /**
-   * Where a node that has moved alone asks for the members that its settings do not name. Empty if the
-   * settings have an unknown address, because that may be the rest of a copied cluster.
+   * The former addresses at which a node that has moved on its own looks for the members that its
+   * settings do not name. Empty if the settings contain an unknown address, which may belong to the
+   * rest of a cloned cluster.
    */
   get fallbackSeeds(): string[] {
     const entries = [...this.#entries.values()];
@@ -92,8 +112,9 @@ export class AddressBook {
   }
 
   /**
-   * Why the node must not serve, and which setting helps: it has a new address, no member has accepted
-   * it there, and its settings do not name them all. Undefined otherwise.
+   * Returns why the node must not serve, and which setting would help, if it has a new address, no
+   * member has accepted it there, and its settings do not name all members. Otherwise returns
+   * undefined.
    */
   whyCutOff(): string | undefined {
     const { node } = this.settings;
@@ -105,7 +126,8 @@ export class AddressBook {
       others.some(([, { given }]) => given === undefined);
     if (!isCutOff) return undefined;
     const last = others.map(([id, entry]) => [id, entry.formerAddress ?? entry.listed] as const);
-    // A node that is apart would ignore these addresses as seeds.
+    // If all addresses changed at once, the node would ignore these as seeds, so recommend
+    // --members.
     const setting = this.#self.isApart
       ? `--members ${[[node, this.#self.address], ...last].map((pair) => pair.join('=')).join()}`
       : `--seeds ${last.map(([, address]) => address).join()}`;
@@ -117,13 +139,17 @@ export class AddressBook {
     );
   }
 
-  /** Why the seed that sent these rumours may be in the original of this node; undefined if it is believed. */
+  /**
+   * Returns why the seed that sent these gossip updates may belong to the cluster that this node
+   * was cloned from, or undefined if it is trusted.
+   */
   whyDistrusted(seed: string, rumours: readonly Rumour[]): string | undefined {
     const { node } = this.settings;
     if (this.replaced.includes(seed)) return undefined;
     if (!this.#contacts.includes(seed)) {
       if (!this.fallbackSeeds.includes(seed)) return 'this node has found its cluster meanwhile';
-      // Generation 0: the seed has started since, as after a cluster was stopped to copy its disks.
+      // Generation 0 means that the seed has restarted since it last saw this node, for example
+      // because the cluster was stopped to copy its disks.
       const own = rumours.find(({ nodeId }) => nodeId === node);
       if (own !== undefined && own.generation > 0 && own.status !== 'alive') return undefined;
       return `it has not seen ${node} go down, so this node may be a copy`;
@@ -135,10 +161,11 @@ export class AddressBook {
       : undefined;
   }
 
-  /** Adds the nodes that a member list brings, and drops those that it no longer has. */
+  /** Adds the nodes that are new in a member list, and drops those that it no longer has. */
   follow(layout: Layout): void {
     const { node } = this.settings;
-    // After a rescue, no member may be left that could accept this node.
+    // After a rescue (a forced membership change), no member may be left that could accept this
+    // node.
     const isAlone = layout.nodes.every(({ id }) => id === node);
     const entries = new Map([
       [node, isAlone ? { ...this.#self, isUnconfirmed: undefined } : this.#self],
@@ -155,7 +182,7 @@ export class AddressBook {
     this.#change(nodeId, { address });
   }
 
-  /** The member has accepted this node. */
+  /** Records that the member has accepted this node. */
   confirm(nodeId: string): void {
     for (const [id, entry] of this.#entries) {
       const isUnconfirmed = id === nodeId ? undefined : entry.isUnconfirmed;
@@ -174,6 +201,7 @@ export class AddressBook {
     return [...seeds, ...given.map(({ address }) => address)];
   }
 
+  /** Builds the entries at startup from the stored ones and the settings, by the rules above. */
   #atStart(stored: ReadonlyMap<string, Entry>): Map<string, Entry> {
     const { node, listensAt, given: members = [] } = this.settings;
     const { nodes } = this.replica.list.layout;
@@ -185,15 +213,18 @@ export class AddressBook {
     const hasNewIncarnation =
       this.settings.trustFolder === true || this.replica.servingState.state === 'refilling';
     const entries = new Map<string, Entry>();
-    // A node that has only seeds must believe them.
+    // Whether the settings name other members, all at new addresses. It is false for a node that
+    // has only seeds, which must trust them.
     let isAllNew = members.some(({ id }) => id !== node);
     for (const { id, address: listed } of nodes.filter((member) => member.id !== node)) {
       const entry = stored.get(id);
       const known = entry && (self || entry.listed === listed) ? entry.address : listed;
       const given = addressAmong(members, id);
       const isNew = given !== undefined && given !== entry?.given;
-      // A folder of release 0.4.0 has no entry of the node, and does not say what the settings were.
+      // A folder from release 0.4.0 has no entry for the node itself, and does not record the
+      // previous settings.
       const wins = isNew && (hasMoved || self !== undefined);
+      // Prefer a changed setting. After a move, forget members that the settings do not name.
       const address = wins ? given : hasMoved && given === undefined ? NO_ADDRESS : known;
       const wasUnconfirmed = hasMoved || entry?.isUnconfirmed === true;
       const isUnconfirmed = wasUnconfirmed || address === NO_ADDRESS || undefined;
@@ -203,6 +234,8 @@ export class AddressBook {
       const formerAddress = hasNewIncarnation ? undefined : beforeMove;
       entries.set(id, { listed, address, given, isUnconfirmed, formerAddress });
     }
+    // True if this is the first start with an address book, or no member has accepted the node
+    // since it moved.
     const isArriving = !self || [...entries.values()].every((entry) => entry.isUnconfirmed);
     const isApart = (isArriving && isAllNew) || (!hasMoved && self?.isApart);
     const isUnconfirmed = entries.size > 0 && former === own && (hasMoved || self?.isUnconfirmed);
@@ -219,8 +252,9 @@ export class AddressBook {
   }
 
   /**
-   * A list keeps the addresses at which its members joined. If this node is no longer at its own,
-   * then those of the others may belong to the original of this node.
+   * Builds the entry for a node that is new in the member list. The list keeps the addresses at
+   * which its members joined. If this node is no longer at its own listed address, it may be a
+   * clone, and the other addresses may belong to the original cluster.
    */
   #newEntry({ id, address: listed }: Member, { list, nodes }: Layout): Entry {
     const { node, given: members = [] } = this.settings;
@@ -238,7 +272,9 @@ export class AddressBook {
     this.#save();
   }
 
-  /** If the disk fails, the next start goes by the entries before. */
+  /**
+   * Saves the entries in the background. If the write fails, the next start uses the previous ones.
+   */
   #save(): void {
     const text = JSON.stringify([...this.#entries]);
     if (text === this.stored || this.settings.given === undefined) return;

@@ -1,3 +1,9 @@
+// Computes the progress of a membership change from the nodes' status reports. The result is shown
+// to operators, and decides when the change may advance to its next member list.
+//
+// In a report, `obstacle` is the reason why the node is not ready ('' if it is), and `places` is
+// the state of each partition on that node (empty if it is not serving).
+
 import type { Layout } from '../../core/members/layout.js';
 import { describeChange } from '../../core/members/member-change.js';
 import { EVERY_PARTITION, idsOf } from '../../core/members/member-list.js';
@@ -10,15 +16,17 @@ const SILENT = 'it does not answer';
 const NEEDED =
   'too few replicas are left without it. Start it, or see `kvctl cluster rescue --help`';
 
-/** The nodes for which the next list must wait. */
+/** Returns the nodes that the change is still waiting for, each with the reason. */
 export function waitsOf(layout: Layout, reports: Reports): ChangeProgress['waits'] {
   if (!layout.isChanging) return [];
   const isReady = (id: string): boolean => reports.get(id)?.obstacle === '';
-  // A node that was declared dead counts again when it is back. That spares it a rebuild.
+  // After the switch to the new replicas, a node that was declared dead is waited for again once it
+  // is back. That spares it a rebuild.
   const isBack = (id: string): boolean =>
     layout.list.before !== undefined && Boolean(reports.get(id)?.places.length);
   const awaited = new Set(idsOf(layout.nodes).filter((id) => layout.awaits(id) || isBack(id)));
-  // Whatever an operator has declared, a majority of the new replicas must have everything.
+  // Whichever nodes an operator has declared dead, a majority of the new replicas must have all the
+  // data.
   for (const partition of EVERY_PARTITION.filter((at) => layout.isMoving(at))) {
     const replicas = idsOf(layout.replicasOf(partition));
     if (
@@ -36,6 +44,9 @@ export function waitsOf(layout: Layout, reports: Reports): ChangeProgress['waits
     }));
 }
 
+/**
+ * Summarizes the change for operators. `copied` and the estimated `total` are numbers of records.
+ */
 export function changeProgressOf(layout: Layout, reports: Reports): ChangeProgress {
   const { list } = layout;
   const all = [...reports.values()];

@@ -1,3 +1,10 @@
+// Handles operators' requests to change the membership (the `kvctl cluster` commands), and reports
+// their progress. It validates a change and gets the members to agree on it by Paxos.
+// `Reconfiguration` then carries it out.
+//
+// A change can declare nodes `absent`, so that it does not wait for them. A rescue is a forced
+// change without a majority, which gives up the `lost` nodes and can lose data.
+
 import { featuresForReplication, missingFrom } from '../../core/cluster/features.js';
 import type { Member } from '../../core/cluster/placement.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
@@ -37,10 +44,12 @@ import { problemIn } from './member-ports.js';
 const PAUSE_MS = 100;
 /** A node that has just been started gets this long to announce itself. */
 const ANNOUNCE_WAIT_MS = 2_000;
-/** A node that runs answers within this time. A paused one may still have a connection. */
+/**
+ * A running node responds within this time. A connection alone proves nothing, since a paused
+ * process keeps it open.
+ */
 const ALIVE_MS = 1_000;
 
-/** What operators ask about members. */
 export class ChangeRequests {
   constructor(
     private readonly reconfiguration: Reconfiguration,
@@ -48,8 +57,8 @@ export class ChangeRequests {
   ) {}
 
   /**
-   * As {@link begin}, for operators. To declare a running node dead gives up writes that only it
-   * has, for no gain. So that is refused, although the change would be safe.
+   * Like {@link begin}, but refuses to declare a running node dead. Such a change would be safe,
+   * but would needlessly give up the writes that only that node has.
    */
   async request(asked: MemberChange, deadlineMs: number, dryRun = false): Promise<ChangeBegun> {
     const { ports, exchange } = this.reconfiguration;
@@ -71,8 +80,8 @@ export class ChangeRequests {
   }
 
   /**
-   * Has the members agree on the change, or joins it if it is in progress. The change then goes on by
-   * itself. `dryRun` only checks it. Rejects with a KvError.
+   * Gets the members to agree on the change, or joins it if it is already in progress. The change
+   * then continues in the background. `dryRun` only validates it. Rejects with a KvError.
    */
   async begin(asked: MemberChange, deadlineMs: number, dryRun = false): Promise<ChangeBegun> {
     const { ports, ballots } = this.reconfiguration;
@@ -105,6 +114,8 @@ export class ChangeRequests {
       }
       if (wanted === undefined || dryRun) {
         const list = wanted ?? layout.list;
+        // `again` means that this request only declared a node dead in another change, and must be
+        // repeated when that change is over.
         const again = change.kind !== 'rescue' && !leadsTo(list, change);
         const begun = { listVersion: list.version, change: describeChange(list), again, ...loss };
         if (!dryRun) return begun;
@@ -125,7 +136,8 @@ export class ChangeRequests {
       const { layout } = ports.replica.list;
       const reports = await exchange.collectReports(layout);
       if (ports.replica.list.layout !== layout) continue;
-      // kvctl turns to these addresses. In a copied folder, the list has those of the original.
+      // kvctl connects to these addresses. In a cloned folder, the list has those of the original
+      // cluster, so only confirmed ones are returned.
       const members = layout.list.members.map((member) => ({
         ...member,
         address: (ports.isConfirmed(member.id) && ports.addressOf(member.id)) || NO_ADDRESS,
@@ -149,8 +161,8 @@ export class ChangeRequests {
   }
 
   /**
-   * The nodes that do not answer. Asking also brings the newest list. Nodes that are declared dead
-   * are not waited for.
+   * Returns the nodes that do not respond. Querying them also fetches the newest member list. Nodes
+   * that are declared dead are not waited for.
    */
   async #silentNodes({ absent }: MemberChange): Promise<string[]> {
     const { replica, peerOf } = this.reconfiguration.ports;
@@ -164,6 +176,7 @@ export class ChangeRequests {
     return ids.filter((id) => !reports.has(id) && !(absent.includes(id) && peerOf(id)?.reachable));
   }
 
+  /** Throws unless this node can start the change, and the nodes that it names are valid. */
   #check(change: MemberChange): void {
     const { replica, peerOf } = this.reconfiguration.ports;
     const { nodeId, features } = replica;
@@ -200,7 +213,10 @@ export class ChangeRequests {
     }
   }
 
-  /** Whether this node waits only to hear from the other members, and the change gives them all up. */
+  /**
+   * Whether this node is only waiting at startup for the other members, and the change is a rescue
+   * that declares them all lost.
+   */
   #isWaitingSurvivor(change: MemberChange): boolean {
     const { replica, startup } = this.reconfiguration.ports;
     return (
@@ -224,7 +240,7 @@ export class ChangeRequests {
     return { ...change, nodes: await Promise.all(change.nodes.map((node) => this.#contact(node))) };
   }
 
-  /** Makes sure that a new node can follow. Returns it with its address. */
+  /** Checks that a new node is able to join. Returns it with its address and zone filled in. */
   async #contact(node: Member): Promise<Member> {
     const { ports, exchange } = this.reconfiguration;
     const { replica, withNonMember, addressOf, timers } = ports;
@@ -256,7 +272,10 @@ export class ChangeRequests {
     return { ...found, zone: node.zone || (reply.report.zone ?? '') };
   }
 
-  /** Members may have moved since the last list, and new nodes find them only by this one. */
+  /**
+   * Updates the addresses in a list. Members may have moved since the last list, and new nodes find
+   * them only through this one.
+   */
   #withAddresses(list: MemberList): MemberList {
     const current = ({ members }: Roster): Member[] =>
       members.map((member) => ({
@@ -271,7 +290,10 @@ export class ChangeRequests {
   }
 }
 
-/** The partitions that losing these nodes affects under any of the layouts. */
+/**
+ * Returns the partitions that losing these nodes endangers or leaves without a copy, under any of
+ * the layouts.
+ */
 function lossUnder(
   layouts: readonly Layout[],
   lost: readonly string[],
@@ -281,15 +303,19 @@ function lossUnder(
   return { endangered: union(endangeredBy), withoutCopy: union(withoutCopyAfter) };
 }
 
-/** Whether the node is no member because the same change was made before. */
+/** Whether the node is no longer a member because the same change has already been made. */
 function isGoneBy({ members, rescues }: MemberList, change: MemberChange, id: string): boolean {
   if (change.kind === 'rescue') return rescues.some(({ lost }) => lost.includes(id));
   if (change.kind !== 'replace') return false;
-  // A node that has replaced another one has its seat.
+  // A node that replaced another has `seat` set, since it took over that node's position in the
+  // placement.
   return change.id === id && members.some((one) => one.id === change.by.id && one.seat);
 }
 
-/** A ballot that cannot win would end only at the deadline, and with an unknown outcome. */
+/**
+ * Throws if too few voters respond. A ballot that cannot win would end only at the deadline, with
+ * an unknown outcome.
+ */
 function checkVoters(layout: Layout, change: MemberChange, silent: readonly string[]): void {
   const isRescue = change.kind === 'rescue';
   const voters = layout.voters.filter((id) => !isRescue || !change.lost.includes(id));

@@ -18,13 +18,17 @@ import { AdaptiveTimeout } from './adaptive-timeout.js';
 
 const COMPARE_TIMEOUT_MS = 10 * 60_000;
 const KEY_TIMEOUT_MS = 2_000;
-/** How many differing keys are remembered. Beyond that, refused copies cannot be checked. */
+/**
+ * The maximum number of differing keys that are tracked. Beyond that, rejected copies cannot be
+ * checked.
+ */
 const MAX_NEWER_KEYS = 4_096;
 
 /**
- * The last step of a member change. A write may be on only a minority of the new replicas, and the
- * next change could remove exactly those. So before the change ends, each new replica copies
- * whatever is newer on any former replica.
+ * The last step of a membership change, which runs after requests have switched to the new
+ * replicas. A write may be on only a minority of the new replicas, and the next change could remove
+ * exactly those. Before the change ends, each new replica therefore pulls whatever is newer on any
+ * former replica.
  */
 export class FinalSync {
   #signal: AbortSignal | undefined;
@@ -39,13 +43,17 @@ export class FinalSync {
     this.#timeout = new AdaptiveTimeout(ports.clock);
   }
 
-  /** Call this until it is no longer blocked. With a new signal, it starts from the beginning. */
+  /**
+   * Makes one attempt. Call it again until it returns undefined. A different `signal` discards the
+   * progress so far.
+   */
   async run(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
     invariant(layout.list.before !== undefined, 'the final sync would run before the switch');
     if (signal !== this.#signal) this.#copied.clear();
     this.#signal = signal;
+    // The partitions that this node serves ('held'), and whose replicas have changed.
     const moving = replica.list.partitions((state, at) => state === 'held' && layout.isMoving(at));
     if (moving.length === 0) return undefined;
     const sources = [...new Set(idsOf(moving.flatMap((at) => layout.formerOf(at))))].sort();
@@ -58,6 +66,7 @@ export class FinalSync {
       this.#copied.set(id, copied);
       const due = moving.filter((at) => !copied.has(at) && idsOf(layout.formerOf(at)).includes(id));
       if (source === undefined || due.length === 0) return;
+      // `places` is the state of each partition on the source.
       const offered = due.filter((at) => isSource(reports.get(id)?.places[at]));
       const done = offered.length === 0 ? [] : await this.#pull(layout, source, offered, signal);
       for (const partition of done) copied.add(partition);
@@ -77,7 +86,10 @@ export class FinalSync {
     return { blocked: `it has yet to compare its records with ${unfinished.sort().join(', ')}` };
   }
 
-  /** Returns the partitions in which this replica now has all that the source had. */
+  /**
+   * Pulls newer records from one source. Returns the partitions in which this replica now has
+   * everything that the source had.
+   */
   async #pull(
     layout: Layout,
     source: Peer,
@@ -112,11 +124,12 @@ export class FinalSync {
   }
 
   /**
-   * True if this replica has the source's record or a newer one. Also true below a sealed horizon,
-   * because all replicas were found equal there.
+   * Returns true if this replica has the source's record or a newer one. Also returns true at or
+   * below a sealed tombstone GC horizon, where all replicas were already found equal.
    *
-   * Otherwise a promise has kept the copy out, or the source is in doubt of its record. Only a
-   * round can decide such a key. So one is run, and the next comparison sees its result.
+   * Otherwise a Paxos promise here has rejected the copy, or the source withholds its record
+   * because of one. Only a Paxos round can decide such a key, so this runs one and returns false.
+   * The next comparison sees the result.
    */
   async #hasOrSettles(layout: Layout, { key, keyHash, header }: KeyDifference): Promise<boolean> {
     const { replica, clock, settle } = this.ports;

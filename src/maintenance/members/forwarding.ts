@@ -1,3 +1,6 @@
+// Forwards new writes to joining replicas during the first ("planned") stage of a membership
+// change, in which they copy existing data while requests still use the old replicas.
+
 import { partitionOf } from '../../core/cluster/placement.js';
 import type { Layout } from '../../core/members/layout.js';
 import { EVERY_PARTITION, idsOf } from '../../core/members/member-list.js';
@@ -6,14 +9,17 @@ import type { MemberPorts } from './member-ports.js';
 import { bareCopy } from '../bootstrap/rebuild.js';
 
 /**
- * While this much is unanswered, nothing more is sent. Each call counts as `CALL_BYTES` more than its
- * record. So these copies take at most a quarter of a channel's bytes and calls, and requests get the rest.
+ * The limit on bytes in flight, above which records are not forwarded. Each call counts as its
+ * record plus `CALL_BYTES`. Forwarding thus takes at most a quarter of a connection's limits on
+ * bytes and calls, and requests get the rest.
  */
 const MAX_BYTES = 16 * 1024 * 1024;
 const CALL_BYTES = 4 * 1024;
 const TIMEOUT_MS = 5_000;
 
-/** Which of these replicas a joining one copies ahead from: one that leaves, if there is one. */
+/**
+ * Chooses the replica from which a joining one copies a partition, preferring one that is leaving.
+ */
 export function sourceAmong(
   replicas: readonly string[],
   layout: Layout,
@@ -23,11 +29,14 @@ export function sourceAmong(
 }
 
 /**
- * Finding a write by comparing costs more than the write did. So under heavy writes a joining
- * replica could not catch up, and requests would wait for it after the switch. Therefore its source
- * sends it each record that it stores, as long as the list is a planned one.
+ * Sends each record that this node stores to the joining replicas that copy from it.
  *
- * Nothing relies on these copies, and none is sent again: the comparisons find what is missing.
+ * Finding a write by comparison costs more than the write itself. Without forwarding, a joining
+ * replica could not catch up under heavy writes, and requests would wait for it after the switch to
+ * the new replicas.
+ *
+ * Nothing relies on these copies, and none is retried, because later comparisons find whatever is
+ * missing.
  */
 export class Forwarding {
   /** The nodes to send to, by partition. */
@@ -36,7 +45,7 @@ export class Forwarding {
 
   constructor(private readonly ports: MemberPorts) {}
 
-  /** Call this for every new list. */
+  /** Recomputes where to forward each partition. Call it for every new member list. */
   follow(layout: Layout): void {
     const { nodeId, changes } = this.ports.replica;
     this.#joining = EVERY_PARTITION.map((partition) => {
@@ -49,6 +58,9 @@ export class Forwarding {
     else changes.listeners.delete(this.#send);
   }
 
+  /**
+   * Called with the keys whose records the replica has just stored. `winner` is the stored record.
+   */
   readonly #send = (winners: readonly HeldKey[]): void => {
     const { replica, clock, peerOf } = this.ports;
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
@@ -66,7 +78,9 @@ export class Forwarding {
     }
   };
 
-  /** `slot` carries the byte count here, so that this callback can release it. */
+  /**
+   * The `slot` argument, which `apply` passes back unchanged, carries the byte count to release.
+   */
   readonly #onApplied = (bytes: number): void => {
     this.#bytes -= bytes;
   };

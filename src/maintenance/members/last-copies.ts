@@ -7,17 +7,22 @@ import type { Obstacle } from '../loop.js';
 export const NO_TREES: Obstacle = { blocked: 'it is building its hash trees' };
 
 /**
- * Hash trees do not show what a disk has damaged or lost since it was stored. So a replica that will
- * be the only one reads all its records before the switch, while others can still repair them.
+ * Verifies this node's data before a membership change makes it the only replica of a partition.
+ * Hash trees do not reveal records that the disk has damaged or lost since they were stored, so the
+ * node reads all of them while the other replicas can still repair them.
  */
 export class LastCopies {
-  /** The partitions that are checked, by the signal of the step. */
+  /**
+   * The verified partitions, keyed by the abort signal of the change's current step, so that a new
+   * step starts over.
+   */
   readonly #checked = new WeakMap<AbortSignal, Set<number>>();
 
   constructor(private readonly replica: LocalReplica) {}
 
   /**
-   * Reads the partitions in which this replica will be alone. Record repair mends what is found.
+   * Reads the partitions of which this node will be the only replica. The record repair task fixes
+   * any damage that this finds. Returns why the change must wait, or undefined if it may proceed.
    */
   async check(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
     const { list, sweeper, nodeId } = this.replica;
@@ -28,6 +33,7 @@ export class LastCopies {
     );
     try {
       for (const partition of open) {
+        // A sweep reads the partition's records from disk, and compares them with its hash tree.
         const swept = await sweeper.sweep(partition, { rests: true, signal });
         if (swept === undefined) return NO_TREES;
         if (swept.differing > 0) {
@@ -46,7 +52,7 @@ export class LastCopies {
   }
 }
 
-/** Whether the node will be the only replica, and has a living one beside it now. */
+/** Whether the node will be the partition's only replica, and another live replica exists now. */
 function willBeAlone(layout: Layout, partition: number, nodeId: string): boolean {
   const planned = idsOf(layout.plannedOf(partition));
   return (

@@ -14,7 +14,11 @@ import type { Obstacle } from '../loop.js';
 import type { ListExchange } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 
-/** Lets the members choose the next list, and finds the newest one after a data loss. */
+/**
+ * The Paxos proposer for member lists. Every step of a membership change is a new version of the
+ * list, which the voters of the previous version choose. This class runs those ballots, and lets a
+ * node that has lost its data find the newest list.
+ */
 export class ListBallots {
   #highest = '';
 
@@ -24,8 +28,9 @@ export class ListBallots {
   ) {}
 
   /**
-   * Runs one ballot on the list after `layout`, and records the list if one is chosen. That is
-   * `wanted`, unless a member has accepted another one. Rejects with a KvError if the disk fails.
+   * Runs one ballot to choose the successor of `layout`'s list, and stores the result if one is
+   * chosen. The proposal is `wanted`, unless a member has already accepted another. Rejects with a
+   * KvError if the disk fails.
    */
   async propose(layout: Layout, wanted?: MemberList): Promise<void> {
     const { replica, random } = this.ports;
@@ -34,10 +39,11 @@ export class ListBallots {
       wanted === undefined || wanted.version > list.version,
       'a proposed member list would reuse a version',
     );
-    // A rescue has no majority. It needs the vote of every member that is left.
+    // A rescue is a forced change without a majority. It needs the vote of every remaining member.
     const isRescue = wanted !== undefined && wanted.rescues.length > list.rescues.length;
     const voters = layout.voters.filter((id) => !isRescue || !wanted.lost.includes(id));
     const needed = isRescue ? voters.length : majority(voters.length);
+    // This version changes whenever a member is found to have lost its data.
     const incarnations = replica.memory.version;
     const ballot = ballotAbove(this.#highest, random.bytes(BALLOT_NONCE_BYTES));
     const poll = async (proposal?: MemberList): Promise<ListVotes[] | undefined> => {
@@ -45,6 +51,7 @@ export class ListBallots {
       // A member that has lost its data meanwhile may have forgotten a vote that was counted.
       return replica.memory.version === incarnations ? given : undefined;
     };
+    // The prepare phase has no proposal. The accept phase follows.
     const promises = await poll();
     const proposal = promises && (joinVotes(NO_LIST_VOTES, promises).proposal ?? wanted);
     if (proposal === undefined || (await poll(proposal)) === undefined) return;
@@ -52,11 +59,12 @@ export class ListBallots {
   }
 
   /**
-   * One attempt of a node without data to find the newest list. If it succeeds, all its
-   * partitions are marked as lacking.
+   * Makes one attempt to find the newest list, for a node without data. On success, all its
+   * partitions are marked as `lacking`, to be copied back.
    *
-   * It may have voted on lists that it no longer knows. So one of every majority must record its
-   * new incarnation, and then tell its votes. If none has accepted a next list, none was chosen.
+   * The node may have voted on lists that it has forgotten. At least one member of every majority
+   * must therefore record its new incarnation (the id that changes with each data loss), and then
+   * report its votes. If none of them has accepted a next list, none was chosen.
    */
   async findNewest(): Promise<Obstacle | undefined> {
     const { replica, peerOf } = this.ports;
@@ -74,13 +82,15 @@ export class ListBallots {
     const waiting = {
       blocked: `it needs ${needed} of ${asked.join(', ')} to confirm member list ${list.version}`,
     };
-    // The former folder may come back, and would count as outdated once this one is recorded.
+    // Do not record the new incarnation unless this attempt can succeed. The node's previous folder
+    // may come back, and would then count as outdated.
     if (others.length > 0 && asked.filter((id) => peerOf(id)?.connected).length < needed) {
-      // Should an operator trust this folder, its next start must find the list there.
+      // If an operator decides to trust this folder, the next start must find the list in it.
       await replica.list.persist();
       return waiting;
     }
     const recorded = await this.exchange.recordAt(asked);
+    // An empty ballot only reads a member's votes.
     const answers = await Promise.all(
       recorded.map((id) => this.exchange.vote(id, list, { ballot: '' })),
     );
@@ -92,7 +102,10 @@ export class ListBallots {
     return { blocked: `it waits for the vote on the member list after ${list.version}` };
   }
 
-  /** Resolves as soon as enough have given their vote; with undefined if too few do. */
+  /**
+   * Sends one phase of a ballot. Resolves as soon as `needed` voters have granted it, or to
+   * undefined if it is preempted or too few do.
+   */
   #poll(
     list: MemberList,
     voters: readonly string[],

@@ -1,3 +1,7 @@
+// Both sides of the RPCs that carry member lists. Every message states the sender's list version,
+// and includes the list itself if the receiver may be behind. The same RPCs carry Paxos votes on
+// the next list, and each node's report on its progress in a membership change.
+
 import type { Layout } from '../../core/members/layout.js';
 import {
   idsOf,
@@ -13,19 +17,24 @@ import { problemIn, type MemberPorts } from './member-ports.js';
 
 const TIMEOUT_MS = 2_000;
 /**
- * The timeout for a node that was declared dead, beyond its distance. It must not slow every step
- * down.
+ * The timeout for a node that was declared dead, in addition to two round trips. It is short so
+ * that such a node does not slow down every step.
  */
 const ABSENT_MS = 200;
 /** How long the address of a node that waits to be added is remembered. */
 const JOIN_REQUEST_MS = 10_000;
 const BEHIND = 'it has not recorded the member list yet';
 
+/**
+ * The nodes' reports, by node id. In a report, `places` is the state of each partition, and
+ * `obstacle` is why the node is not ready.
+ */
 export type Reports = ReadonlyMap<string, MemberReport>;
 
-/** Spreads the member list, and tells how far each node has come with it. */
+/** Distributes the member list, and collects each node's progress with it. */
 export class ListExchange {
   readonly #joinRequests = new Map<string, { address: string; untilMs: number }>();
+  /** The last error from storing a list, so that it is logged only once. */
   #problem: string | undefined;
 
   constructor(
@@ -35,6 +44,7 @@ export class ListExchange {
     const { replica } = ports;
     replica.answer('member-list', async (request) => {
       await this.#receive(request);
+      // `knock` is the address of a sender that is not a member, and is waiting to be added.
       if (request.knock !== undefined) this.#noteJoinRequest(request.from, request.knock);
       return { kind: 'reply', ...this.#messageFor(request.version), report: ownReport() };
     });
@@ -49,7 +59,10 @@ export class ListExchange {
     });
   }
 
-  /** Where a node waits to be added; undefined if it has not said so lately. */
+  /**
+   * Returns the address of a node that is waiting to be added, or undefined if it has not announced
+   * itself recently.
+   */
   joinAddressOf(nodeId: string): string | undefined {
     const joining = this.#joinRequests.get(nodeId);
     return joining !== undefined && this.ports.clock.monotonicMs() < joining.untilMs
@@ -57,7 +70,11 @@ export class ListExchange {
       : undefined;
   }
 
-  /** Gives both nodes the later of their lists. `theirs` is the version that the peer may have. */
+  /**
+   * Brings both nodes to the newer of their two lists. `peerVersion` is the version that the peer
+   * is assumed to have. By default, the list is sent only if the response shows that the peer is
+   * behind.
+   */
   async sync(
     peer: Peer,
     theirs = Infinity,
@@ -66,7 +83,8 @@ export class ListExchange {
     const { replica, clock, addressOf, certified, isConfirmed } = this.ports;
     const from = replica.nodeId;
     const knock = replica.list.layout.has(from) ? undefined : addressOf(from) || certified?.address;
-    // This node may be a copy, and the peer a node of the original cluster.
+    // Send no list to an unconfirmed peer: this node may be a clone, and the peer may belong to the
+    // original cluster.
     const mayTell = isConfirmed(peer.nodeId);
     const request = { ...this.#messageFor(mayTell ? theirs : Infinity), from, knock };
     const reply = await peer.ask('member-list', request, clock.monotonicMs() + timeoutMs);
@@ -77,8 +95,9 @@ export class ListExchange {
   }
 
   /**
-   * The reports of the nodes that answer, this one included. Partition states are by `layout`.
-   * `theirs` is as for {@link sync}.
+   * Returns the reports of the nodes that respond, including this one. A node that does not have
+   * `layout`'s list is reported as behind, with no partition states. `peerVersion` is as for
+   * {@link sync}.
    */
   async collectReports(
     layout: Layout,
@@ -92,6 +111,7 @@ export class ListExchange {
     await Promise.all(
       ids.map(async (id) => {
         const peer = peerOf(id);
+        // `raw` is the underlying connection, which works before the handshake (the introduction).
         if (peer?.raw.connected !== true || !layout.has(id)) return;
         // Before its introduction, a node may not know that its folder is an old copy.
         const wasIntroduced = peer.connected;
@@ -107,7 +127,10 @@ export class ListExchange {
     return reports;
   }
 
-  /** The votes of a member after this ballot on the list after `list`; undefined if it gave none. */
+  /**
+   * Sends a member a ballot on the successor of `list`. Returns its resulting votes, or undefined
+   * if it gave none.
+   */
   async vote(nodeId: string, list: MemberList, ballot: ListBallot): Promise<ListVotes | undefined> {
     const { replica, peerOf, clock } = this.ports;
     const other = peerOf(nodeId);
@@ -121,7 +144,10 @@ export class ListExchange {
     return reply.votes;
   }
 
-  /** Asks the nodes to record this node's incarnation on disk. Returns those that have. */
+  /**
+   * Asks the nodes to record this node's incarnation (the id that changes with each data loss) on
+   * disk. Returns those that did.
+   */
   async recordAt(ids: readonly string[]): Promise<string[]> {
     const { replica, peerOf, clock } = this.ports;
     const request = { nodeId: replica.nodeId, incarnation: replica.incarnation };
@@ -143,7 +169,10 @@ export class ListExchange {
     };
   }
 
-  /** Records a later list. Returns whether the sender is known to belong to this cluster. */
+  /**
+   * Stores the message's list if it is newer. Returns whether the sender is known to belong to this
+   * cluster.
+   */
   async #receive({ clusterIdentity, list }: ListMessage): Promise<boolean> {
     const { replica, log } = this.ports;
     const { known } = replica.clusterIdentity;

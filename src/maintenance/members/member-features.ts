@@ -4,8 +4,9 @@ import { MEMBER_FEATURES_KEY } from '../../replica/store/meta.js';
 import { problemIn } from './member-ports.js';
 
 /**
- * The features of each member's release, as of its last introduction. They are kept on disk, because
- * a node that restarts during an outage cannot ask the members that are down.
+ * Remembers which features each member's release supports, as of its last handshake, so that a node
+ * can avoid behavior that an older member cannot handle. The features are kept on disk, because a
+ * node that restarts during an outage cannot query the members that are down.
  */
 export class MemberFeatures {
   #features: ReadonlyMap<string, readonly string[]>;
@@ -22,12 +23,18 @@ export class MemberFeatures {
     return new MemberFeatures(replica, stored ? Buffer.from(stored).toString() : '[]');
   }
 
-  /** Whether every member has the feature. One that this node has never met counts as lacking it. */
+  /**
+   * Whether every member supports the feature. A member that this node has never met counts as
+   * lacking it.
+   */
   allHave(feature: string): boolean {
     return this.#collect().every(([, features]) => features.includes(feature));
   }
 
-  /** Call this after an introduction. If the disk fails, the next start uses the previous entries. */
+  /**
+   * Saves the features if they have changed. Call it after each handshake. If the write fails, the
+   * next start uses the previous entries.
+   */
   save(): void {
     const entries = this.#collect();
     const text = JSON.stringify(entries);

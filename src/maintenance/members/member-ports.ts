@@ -1,3 +1,5 @@
+// The dependencies that the membership change code in this folder needs from the rest of its node.
+
 import type { Member } from '../../core/cluster/placement.js';
 import { KvError } from '../../core/errors.js';
 import type { Peer } from '../../io/messages/peer.js';
@@ -5,28 +7,43 @@ import { StoreError } from '../../io/ports/store.js';
 import type { IntroducedPeer } from '../../replica/membership/introduced-peer.js';
 import type { AllParts } from '../node-parts.js';
 
-/** The wait of a restarted node for the other members (bootstrap/bootstrap.ts). */
+/** Controls a restarted node's wait for the other members (bootstrap/bootstrap.ts). */
 interface Startup {
+  /** Whether the node has its data, and is only waiting for other members to respond. */
   readonly awaitsPeers: boolean;
+  /** Starts serving without them. */
   stopWaiting(): Promise<void>;
 }
 
-/** What the parts of this folder use of their node. */
+/**
+ * The common dependencies of background work, plus those that are specific to membership changes.
+ */
 export interface MemberPorts extends AllParts<'placement' | 'tempo' | 'peerOf' | 'sharedWith'> {
-  /** Undefined for the node itself, and for nodes that the list does not name. */
+  /**
+   * Returns the connection to a node. Undefined for this node, and for nodes that are not in the
+   * member list.
+   */
   readonly peerOf: (nodeId: string) => IntroducedPeer | undefined;
-  /** The present address of a node, also of this one. Empty if it is not known. */
+  /** Returns the current address of any node, including this one, or '' if it is unknown. */
   readonly addressOf: (nodeId: string) => string;
-  /** False while this node may be a copy, and that one may belong to its original. */
+  /**
+   * Returns false while this node may be a clone (started on a copied folder), and that node may
+   * belong to the original cluster.
+   */
   readonly isConfirmed: (nodeId: string) => boolean;
-  /** Connects to a node that is no member, for the time of `use`. Rejects with a KvError. */
+  /** Connects to a node that is not a member, for the duration of `use`. Rejects with a KvError. */
   readonly withNonMember: <T>(node: Member, use: (peer: Peer) => Promise<T>) => Promise<T>;
   readonly startup: Startup;
+  /** Whether this node's flags name no node that it could contact after losing its data folder. */
   readonly needsSeeds: boolean;
+  /** The address and zone in this node's identity file, if it has one. */
   readonly certified?: Member | undefined;
 }
 
-/** For `catch`: a disk or a peer has failed, and the caller tries again. Defects are thrown on. */
+/**
+ * Returns the message of an expected disk or peer error, which the caller can retry. Rethrows any
+ * other error, since it indicates a bug.
+ */
 export function problemIn(error: unknown): string {
   if (error instanceof KvError || error instanceof StoreError) return error.message;
   throw error;

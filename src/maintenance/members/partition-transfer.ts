@@ -1,3 +1,15 @@
+// Moves partition data during a membership change, on behalf of `Reconfiguration`. A partition that
+// this node gains goes through these states:
+//
+// - 'ahead': Requests still use the old replicas, and the node copies the data in advance
+//   (`copyAhead`).
+// - 'arriving': Requests have switched to the new replicas, and the node copies the rest (`fill`).
+// - 'held': The node serves the partition.
+//
+// A 'lacking' partition, whose data the node has lost or missed, is filled in the same way. The
+// records of a partition in state 'none' are deleted (`purge`). Other nodes report their partition
+// states as `places`.
+
 import { partitionSetOf } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { wideningAt } from '../../core/load/distance.js';
@@ -15,12 +27,14 @@ import type { ListExchange, Reports } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 import { AdaptiveTimeout } from './adaptive-timeout.js';
 
-/** While either side serves requests, copying ahead rests this many times as long as it works. */
+/**
+ * While either side is serving requests, copying ahead pauses this many times as long as it works.
+ */
 const REST_SHARE = 6;
 /** How often a source is asked whether it serves requests. */
 const BUSY_CHECK_MS = 1_000;
 
-/** Brings partitions to this node, and deletes those that it has given up. */
+/** Copies the partitions that this node gains, and deletes those that it has given up. */
 export class PartitionTransfer {
   readonly #timeout: AdaptiveTimeout;
 
@@ -36,7 +50,10 @@ export class PartitionTransfer {
     return isFilled(progress);
   }
 
-  /** Fills the partitions that have enough sources, and serves them. */
+  /**
+   * Fills the partitions for which enough sources are available, and starts serving them. Returns
+   * why any others must wait.
+   */
   async fill(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId, list } = replica;
@@ -49,11 +66,13 @@ export class PartitionTransfer {
     const zones = new Map(layout.nodes.map(({ id, zone }) => [id, zone]));
     const distanceOf = (id: string): number => Number(zones.get(id) !== zones.get(nodeId));
     all.sort((a, b) => distanceOf(a) - distanceOf(b));
-    // Sources must first record the incarnation: see core/cluster/replica-groups.ts.
+    // After a data loss, sources must first record this node's new incarnation. See
+    // core/cluster/replica-groups.ts.
     const asked = isLacking ? await untilAborted(this.exchange.recordAt(all), signal) : all;
     const reports = await untilAborted(this.exchange.collectReports(layout, asked), signal);
     const has = (id: string, partition: number): boolean =>
       isSource(reports.get(id)?.places[partition]);
+    // Returns the partitions that would be complete after reading these sources.
     const filledBy = (ids: readonly string[]): number[] =>
       open.filter((partition) =>
         this.isFilled({
@@ -100,11 +119,11 @@ export class PartitionTransfer {
   }
 
   /**
-   * Copies the partitions that the planned list gives this node, each from one replica. Nothing
-   * relies on these copies: they only shorten {@link fill}.
+   * Copies the partitions that the planned member list gives this node, each from one replica.
+   * Nothing relies on these copies. They only shorten {@link fill}.
    *
-   * The first pass has the bulk, and rests for requests, also when it resumes. Later passes must
-   * catch up with the writes, so they do not rest.
+   * The first pass copies the bulk of the data, and is throttled in favor of requests, even when it
+   * resumes after a failure. Later passes must catch up with the writes, so they are not throttled.
    */
   async copyAhead(
     layout: Layout,
@@ -141,7 +160,7 @@ export class PartitionTransfer {
     const copying = forEachAtOnce([...bySource], atOnce, async ([id, partitions]) => {
       if (problem !== undefined) return;
       const isBusy = this.#watchLoad(layout, id, reports);
-      // For an empty partition the source reads all its records, in any pass.
+      // An empty partition makes the source scan all its records, so that is throttled in any pass.
       const rests = isFirstPass || partitions.some((at) => replica.trees.counts(at).records === 0);
       const pace = rests ? new Pace(clock, timers, isBusy, REST_SHARE * atOnce) : undefined;
       const rebuild = this.#rebuild(layout, partitions, true, signal, pace, atOnce);
@@ -163,7 +182,10 @@ export class PartitionTransfer {
     }
   }
 
-  /** Tells whether this node or the source serves requests. That changes during a long copy. */
+  /**
+   * Returns a function that reports whether this node or the source is serving requests. It polls
+   * the source, since that can change during a long copy.
+   */
   #watchLoad(layout: Layout, source: string, first: Reports): () => boolean {
     const { clock, busy } = this.ports;
     let reports = first;
@@ -185,7 +207,10 @@ export class PartitionTransfer {
     }
   }
 
-  /** `byPages`: empty partitions are copied in pages, for which a source reads all its records. */
+  /**
+   * If `byPages` is set, empty partitions are bulk-copied in pages, for which a source scans all
+   * its records.
+   */
   #rebuild(
     layout: Layout,
     partitions: readonly number[],

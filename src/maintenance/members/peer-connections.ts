@@ -1,3 +1,9 @@
+// Manages this node's connections to the other members, and the gossip that runs over them.
+//
+// Every connection starts with a handshake, called the introduction, which checks the peer's
+// cluster, features and claim to its name. That keeps out clones, which are processes that run on a
+// copy of a member's data folder. An `IntroducedPeer` wraps a `raw` connection with this handshake.
+
 import {
   emptyPartitionSet,
   sharedPartitions,
@@ -33,27 +39,34 @@ export interface ConnectionOptions {
   readonly isRefused: () => boolean;
   readonly newGossip: (nodes: readonly Member[], peers: readonly Peer[]) => Gossip;
   readonly onRefused: (nodeId: string, refusal: ReplicaFailure) => void;
+  /** Called with a member's response to this node's introduction. */
   readonly onMet: (nodeId: string, reply: IntroductionReply) => void;
   readonly onIntroduced: (nodeId: string) => void;
 }
 
-/** Opens and closes the connections to other nodes as member lists come, and gossips with them. */
+/** Opens and closes connections as the member list changes, and handles incoming introductions. */
 export class PeerConnections implements BackgroundPart {
-  /** `others`, `ids` and `groups` are new arrays for each list. */
+  /**
+   * The other nodes. `others`, `ids` and `groups` are replaced by new arrays for each member list.
+   */
   others: readonly IntroducedPeer[] = [];
   ids: readonly string[] = [];
+  /** This node's partitions, grouped by their other replicas. */
   groups: readonly ReplicaGroup[] = [];
   readonly #peers = new Map<string, IntroducedPeer>();
   readonly #recognition: Recognition;
   readonly #claims: Claims;
   readonly #shared = new Map<string, PartitionSet>();
-  /** Members whose introduction got a final response: `serving`, or a permanent refusal. */
+  /**
+   * Members whose introduction this node has given a final response: `serving`, or a permanent
+   * refusal.
+   */
   readonly #heard = new Set<string>();
   #layout: Layout | undefined;
   #gossip: Gossip | undefined;
   #state: 'new' | 'started' | 'stopped' = 'new';
 
-  /** Call {@link follow} before anything else. */
+  /** Call {@link syncWithMemberList} before using the instance. */
   constructor(
     private readonly settings: NodeSettings,
     private readonly ports: NodePorts,
@@ -119,7 +132,7 @@ export class PeerConnections implements BackgroundPart {
       .filter((id) => !this.#heard.has(id));
   }
 
-  /** A new object whenever nodes come or go. */
+  /** The gossip instance. It is replaced whenever nodes are added or removed. */
   get gossip(): Gossip {
     return this.#gossip as Gossip;
   }
@@ -133,8 +146,8 @@ export class PeerConnections implements BackgroundPart {
   }
 
   /**
-   * False while this node may be a copy, and the member may belong to its original. Nothing may be
-   * passed on to such a member, and no client may be sent to it.
+   * Returns false while this node may be a clone, and the member may belong to the original
+   * cluster. Nothing may be passed on to such a member, and no client may be sent to it.
    */
   readonly isConfirmed = (nodeId: string): boolean =>
     !this.options.isRefused() && this.options.addresses.isConfirmed(nodeId);
@@ -143,7 +156,10 @@ export class PeerConnections implements BackgroundPart {
     return this.#claims.copies;
   }
 
-  /** Why the answer of the seed at `address` must not be believed; undefined if it may. */
+  /**
+   * Returns why the response of the seed at `address` must not be trusted, or undefined if it may
+   * be.
+   */
   whyNotBelieved(address: string, seed: SeedAnswer): string | undefined {
     const { replica, addresses } = this.options;
     const remembered = replica.memory.of(seed.nodeId)?.incarnation;
@@ -162,7 +178,10 @@ export class PeerConnections implements BackgroundPart {
     return this.gossip.stop();
   }
 
-  /** Connects to the nodes of the replica's list. Returns whether that list is a new one. */
+  /**
+   * Updates the connections and gossip to match the replica's member list. Returns whether that
+   * list is new.
+   */
   follow(): boolean {
     const { nodeId, list } = this.options.replica;
     const { layout } = list;
@@ -193,7 +212,7 @@ export class PeerConnections implements BackgroundPart {
     return true;
   }
 
-  /** Connects to a node that is no member, for the time of `use`. Rejects with a KvError. */
+  /** Connects to a node that is not a member, for the duration of `use`. Rejects with a KvError. */
   async withNonMember<T>(node: Member, use: (peer: Peer) => Promise<T>): Promise<T> {
     const { peerTo, release, timers } = this.ports;
     const connected = new Signal(timers);
@@ -212,7 +231,7 @@ export class PeerConnections implements BackgroundPart {
     );
   }
 
-  /** The nodes of the list, and this one, each where it was last heard of. */
+  /** Returns the nodes of the list, plus this one, each with its last known address. */
   #nodesOf({ nodes }: Layout): Member[] {
     const { node: nodeId, address: own } = this.settings;
     const all = idsOf(nodes).includes(nodeId)
@@ -241,11 +260,12 @@ export class PeerConnections implements BackgroundPart {
       }),
       classify: (other) => this.#recognition.classify(other),
       checkFeatures: (reply) => replica.features.compareWith(id, reply),
-      // Pinging at once lets a node learn that its clock is wrong before it stamps a write.
+      // Pinging immediately lets a node learn that its clock is wrong before it timestamps a write.
       onReachable: () => this.gossip.connected(id),
       onRefused: (refusal) => {
         const { message: reason } = refusal;
         log.warn({ event: 'peer.refused', peer: id, reason }, `not working with ${id}: ${reason}`);
+        // LOCKED means that the member knows another process under this node's name.
         if (refusal.code !== 'LOCKED' || !this.#outvotes(id)) onRefused(id, refusal);
       },
       onMet(reply) {
@@ -257,8 +277,9 @@ export class PeerConnections implements BackgroundPart {
   }
 
   /**
-   * A wrong address can make a member take a copy for this node, and refuse this one. That must not
-   * stop a node that serves with a majority, unless it has moved and that member never accepted it.
+   * Whether this node may ignore a member's refusal. A wrong address can make a member mistake a
+   * clone for this node, and refuse the real one. That must not stop a node that is serving with a
+   * majority, unless it has moved and that member has never accepted it.
    */
   #outvotes(nodeId: string): boolean {
     const accepting = this.others.filter(({ reachable }) => reachable).length;
@@ -269,7 +290,9 @@ export class PeerConnections implements BackgroundPart {
     );
   }
 
-  /** Returns whether a node has come or gone. */
+  /**
+   * Opens and closes connections to match `nodes`. Returns whether any node was added or removed.
+   */
   #connect(nodes: readonly Member[]): boolean {
     const peers = this.#peers;
     const gone = this.others.filter(({ nodeId }) => !idsOf(nodes).includes(nodeId));

@@ -1,3 +1,14 @@
+// Drives membership changes on one node. A change goes through three member lists, each chosen by
+// Paxos:
+//
+// 1. Planned (`list.next` is set): Requests use the old replicas, while joining ones copy data
+//    ahead.
+// 2. Switched (`list.before` is set): Requests use the new replicas, which catch up with the old
+//    ones.
+// 3. Final: Departing replicas delete their records.
+//
+// A `Layout` is a member list together with the partition placement that follows from it.
+
 import { isFilled, sourcesOf } from '../../core/members/sources.js';
 import type { Layout } from '../../core/members/layout.js';
 import { describeChange } from '../../core/members/member-change.js';
@@ -23,7 +34,10 @@ const MAX_PAUSE_MS = 250;
 const POLL_MS = 1_000;
 /** Nothing is left to do until the node is woken. */
 const IDLE_MS = 3_600_000;
-/** Requests may wait at the switch for about as long as the last pass of copying ahead took. */
+/**
+ * A pass of copying ahead that is shorter than this counts as caught up. At the switch, requests
+ * may wait about as long as the last pass took.
+ */
 const SHORT_PASS_MS = 500;
 const DAMAGED: Obstacle = { blocked: `it has damaged records; ${IF_DAMAGE_STAYS}` };
 const WORKING: Obstacle = { blocked: 'it is copying records' };
@@ -33,8 +47,9 @@ const NO_ROOM: Obstacle = {
 };
 
 /**
- * Carries out member changes. No tasks are stored: the list says what each node has to do. The
- * connected voter with the lowest id proposes the next list, once all nodes are ready for it.
+ * Runs two loops. The work loop does this node's part of the current stage. It needs no stored
+ * tasks, because the member list determines the work. In the vote loop, the connected voter with
+ * the lowest id proposes the next list once all nodes are ready for it.
  */
 export class Reconfiguration implements BackgroundPart {
   readonly exchange: ListExchange;
@@ -46,12 +61,15 @@ export class Reconfiguration implements BackgroundPart {
   readonly #wakeWork: Signal;
   readonly #wakeVote: Signal;
   #layout: Layout;
+  /** When the work last restarted, on the monotonic clock. */
   #sinceMs: number;
-  /** Aborted when the list or the serving state changes. The work then begins anew. */
+  /** Aborted when the list or the serving state changes, which restarts the work. */
   #step = new AbortController();
-  /** Undefined once this node has done its part for the present list. */
+  /** Why this node is not ready for the next list, or undefined once it has done its part. */
   #obstacle: Obstacle | undefined = WORKING;
+  /** The duration of the last pass of copying ahead, or Infinity before the first. */
   #lastPassMs = Infinity;
+  /** This node's latest votes on the next list, and since when they have been unchanged. */
   #undecided: { readonly votes: ListVotes; readonly sinceMs: number } | undefined;
   #isStopped = false;
   #running: Promise<unknown> = Promise.resolve();
@@ -84,7 +102,7 @@ export class Reconfiguration implements BackgroundPart {
     await this.#running;
   }
 
-  /** The list, the partition states or the votes have changed. */
+  /** Call this when the list, the partition states or the votes have changed. */
   changed(): void {
     const { layout } = this.ports.replica.list;
     if (layout === this.#layout) {
@@ -95,7 +113,8 @@ export class Reconfiguration implements BackgroundPart {
     this.forwarding.follow(layout);
     this.#logList();
     this.restart();
-    // Asking first whether they have the list would cost a round trip.
+    // Version 0 sends the list to every node at once. Asking first whether they have it would cost
+    // a round trip.
     void this.exchange.collectReports(layout, idsOf(layout.nodes), 0);
   }
 
@@ -110,7 +129,7 @@ export class Reconfiguration implements BackgroundPart {
     );
   }
 
-  /** Begins the work of this node anew. */
+  /** Aborts this node's current work, and starts it again. */
   restart(): void {
     this.#step.abort();
     this.#step = new AbortController();
@@ -121,7 +140,10 @@ export class Reconfiguration implements BackgroundPart {
     this.#wakeVote.raise();
   }
 
-  /** A node has named the version of its list. */
+  /**
+   * Called when a node reports its list version. Synchronizes with that node if the versions
+   * differ, or if this node is not a member.
+   */
   onListVersion(nodeId: string, version: number): void {
     const { replica, peerOf } = this.ports;
     const isSame = version === this.#layout.list.version && this.#layout.has(replica.nodeId);
@@ -129,7 +151,7 @@ export class Reconfiguration implements BackgroundPart {
     if (peer !== undefined) void this.exchange.sync(peer.raw, version);
   }
 
-  /** For people. Undefined if the list names this node. */
+  /** Returns a human-readable reason why this node is not a member, or undefined if it is one. */
   whyNoMember(): string | undefined {
     const { nodeId, connected, list } = this.ports.replica;
     if (this.#layout.has(nodeId)) return undefined;
@@ -140,7 +162,10 @@ export class Reconfiguration implements BackgroundPart {
       : `it is no member. If it is new, run \`kvctl cluster add ${nodeId}\`; if it was removed, stop it`;
   }
 
-  /** One attempt of a node without data to take part. */
+  /**
+   * Makes one attempt to rejoin the cluster, for a node without data. Returns why it must wait, if
+   * so.
+   */
   async rejoin(signal: AbortSignal): Promise<Obstacle | undefined> {
     const { replica } = this.ports;
     const noMember = this.whyNoMember();
@@ -159,7 +184,10 @@ export class Reconfiguration implements BackgroundPart {
     }
   }
 
-  /** Whether these replicas are enough to repair a damaged record of a moving partition. */
+  /**
+   * Whether responses from these replicas are enough to repair a damaged record in a partition that
+   * is moving.
+   */
   async mayRepair(layout: Layout, partition: number, heard: ReadonlySet<string>): Promise<boolean> {
     const { nodeId } = this.ports.replica;
     const reports = await this.exchange.collectReports(
@@ -170,6 +198,11 @@ export class Reconfiguration implements BackgroundPart {
     return isFilled({ layout, partition, nodeId, hasRead: (id) => heard.has(id), stateOf });
   }
 
+  /**
+   * Returns this node's progress report. `places` is the state of each partition, `obstacle` is why
+   * the node is not ready, and `held` and `copied` count the records in served and incoming
+   * partitions.
+   */
   report(): MemberReport {
     const { replica, quarantined, busy, needsSeeds, certified } = this.ports;
     const { list, trees } = replica;
@@ -193,11 +226,14 @@ export class Reconfiguration implements BackgroundPart {
     };
   }
 
-  /** After the switch requests may wait for this node, so it must be healthy before. */
+  /**
+   * Returns any health problem that blocks the change. After the switch, requests may wait for this
+   * node, so it must be healthy beforehand.
+   */
   #notReadyReason(): Obstacle | undefined {
     const { replica, quarantined } = this.ports;
     if (!replica.connected) return { blocked: replica.servingState.reason };
-    // A change that is held up may wait for the repair of damaged records, so these are named.
+    // A blocked change may be waiting for damaged records to be repaired, so report those first.
     const isStuck = this.#layout.isChanging && this.#obstacle !== undefined;
     if (isStuck && replica.corruptKeys.length > 0) return DAMAGED;
     if (this.#layout.list.next === undefined) return undefined;
@@ -209,7 +245,7 @@ export class Reconfiguration implements BackgroundPart {
     return replica.trees.ready ? undefined : NO_TREES;
   }
 
-  /** `step` returns the pause before it is run again. */
+  /** Runs `step` repeatedly until stopped. `step` returns the pause before its next run. */
   async #repeat(
     wake: Signal,
     step: (layout: Layout, signal: AbortSignal) => Promise<number>,
@@ -235,6 +271,7 @@ export class Reconfiguration implements BackgroundPart {
     }
   }
 
+  /** A jittered pause that grows with the time since the work last restarted. */
   get #pauseMs(): number {
     const { clock, random } = this.ports;
     const ageMs = clock.monotonicMs() - this.#sinceMs;
@@ -252,6 +289,7 @@ export class Reconfiguration implements BackgroundPart {
     return obstacle === undefined ? POLL_MS : this.#pauseMs;
   }
 
+  /** Does the work that must precede the next list. Returns undefined once it is done. */
   async #prepareNext(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
     const { clock, replica } = this.ports;
     signal.throwIfAborted();
@@ -264,7 +302,8 @@ export class Reconfiguration implements BackgroundPart {
     const obstacle = await this.transfer.copyAhead(layout, signal, this.#lastPassMs === Infinity);
     if (obstacle !== undefined) return obstacle;
     const passMs = clock.monotonicMs() - beganMs;
-    // Under heavy writes or over a long distance, passes never get short.
+    // Under heavy writes or high latency, passes never get short, so also stop once they barely
+    // improve.
     const isCaughtUp = passMs < SHORT_PASS_MS || passMs > 0.8 * this.#lastPassMs;
     this.#lastPassMs = passMs;
     return isCaughtUp ? undefined : WORKING;
@@ -280,7 +319,8 @@ export class Reconfiguration implements BackgroundPart {
       (id) => layout.awaits(id) && (id === nodeId ? replica : peerOf(id))?.connected === true,
     );
     if (first !== undefined && first !== nodeId) {
-      // Nobody tells the final list to a node that it no longer names.
+      // Nobody sends the final list to a node that it no longer names, so a departing node must
+      // poll.
       if (!layout.voters.includes(nodeId)) await this.exchange.collectReports(layout, [first]);
     } else if (waitsOf(layout, await this.exchange.collectReports(layout)).length === 0) {
       await this.ballots.propose(layout, stepAfter(layout.list));

@@ -1,3 +1,9 @@
+// Frees the disk space of expired values while tombstone GC is stalled.
+//
+// Expired values are normally dropped when their partition's tombstone GC horizon, the version up
+// to which all replicas have agreed to drop tombstones, passes them. The horizon cannot advance
+// while a replica is down, so this pass replaces such values with small expiry tombstones instead.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import type { MemberBelief } from '../../core/cluster/membership.js';
 import { isReplicaFailure } from '../../io/messages/peer.js';
@@ -5,16 +11,17 @@ import type { TombstoneCopy } from '../../replica/tombstones/expired-values.js';
 import type { Parts } from '../node-parts.js';
 
 /**
- * A horizon can stall although all replicas are connected, for example because one is too full to
- * catch up. Once in this many rounds, values that it has left for as long are replaced too. That
- * must be rare, because replacing a value makes a vote in progress compare the replicas again.
+ * A horizon can also stall with all replicas connected, for example because one is too full to
+ * catch up. Once in this many rounds, values that have been overdue for that long are therefore
+ * replaced too. This must be rare, because replacing a value forces a horizon vote in progress to
+ * compare the replicas again.
  */
 const STALLED_ROUNDS = 5;
 const APPLY_TIMEOUT_MS = 10_000;
 /**
- * Releases before 0.6.0 drop an expiry tombstone early, so their Merkle trees would differ for as
- * long as the horizon stands still. Release 0.6.0 has no feature for these tombstones, so another
- * one that it introduced identifies it.
+ * The feature that identifies release 0.6.0 or later. Earlier releases drop an expiry tombstone too
+ * soon, so their Merkle trees would differ for as long as the horizon is stalled. These tombstones
+ * have no feature of their own, so an unrelated one from the same release is used.
  */
 const KEEPS_EXPIRY_TOMBSTONES = 'watch-groups';
 
@@ -23,21 +30,27 @@ export interface ExpiryPassOptions extends Parts<
 > {
   /** A wall time that has passed even if some clocks are wrong; -Infinity if none is known. */
   readonly confirmedWallMs: () => number;
-  /** What gossip says of the members. The connection to a dead one may still be open. */
+  /**
+   * Returns each member's status according to gossip. The connection to a dead member may still be
+   * open.
+   */
   readonly beliefs: () => readonly MemberBelief[];
   readonly allMembersHave: (feature: string) => boolean;
 }
 
 /**
- * Frees the space of expired values in partitions whose tombstone GC horizon cannot move. Each
- * replica does this for its own disk. Where horizons move, it reads and writes nothing.
+ * Replaces the expired values on this replica's own disk. It does no I/O for partitions whose
+ * horizon is advancing.
  */
 export class ExpiryPass {
   #rounds = 0;
 
   constructor(private readonly options: ExpiryPassOptions) {}
 
-  /** Call this after each horizon round. Rejects with a StoreError, or when it is aborted. */
+  /**
+   * Call this after each periodic attempt to advance the horizons. Rejects with a StoreError, or
+   * when aborted.
+   */
   async run(signal: AbortSignal): Promise<void> {
     const { replica, placement, confirmedWallMs, allMembersHave, tempo, log } = this.options;
     if (!allMembersHave(KEEPS_EXPIRY_TOMBSTONES)) return;
@@ -54,7 +67,7 @@ export class ExpiryPass {
       const lacksReplica = places.some((place) => absent.has(members[place]?.id ?? ''));
       if (!lacksReplica && !checksStalled) continue;
       const untilMs = lacksReplica ? dueMs : overdueMs;
-      // One unreadable partition must not keep the space of all later ones.
+      // One unreadable partition must not prevent the later ones from being freed.
       await expired
         .replace({ partition, untilMs, apply: this.#apply, signal })
         .catch((error: unknown) => failures.push(error));

@@ -1,3 +1,12 @@
+// The background task that drives tombstone GC. Each partition has a horizon, the version up to
+// which all its replicas have agreed to drop tombstones. Each periodic round picks a new horizon,
+// and runs a vote on it for every partition that needs one:
+//
+// 1. All replicas promise the horizon, and reject new writes at or below it.
+// 2. This node compares itself with each replica, and repairs the differences.
+// 3. If nothing differed at or below the horizon, all replicas seal it and then commit it.
+//    Otherwise the vote repeats from step 1.
+
 import { partitionSetOf } from '../../core/cluster/partition-set.js';
 import {
   isUndecided,
@@ -17,12 +26,12 @@ import { ExpiryPass, type ExpiryPassOptions } from './expiry-pass.js';
 import { HorizonVote } from './horizon-vote.js';
 import { untilAborted, Loop, jittered, forEachAtOnce } from '../loop.js';
 
-/** Partitions that are voted on at the same time. */
+/** The number of partitions that are voted on concurrently. */
 const VOTES_AT_ONCE = 16;
-/** How often a partition is compared before it is left for the next round. */
+/** How many times a partition is compared before it is left for the next round. */
 const COMPARISONS = 3;
 const COMPARISON_MS = 30_000;
-/** A busy replica is asked again after one to two times this part of the anti-entropy interval. */
+/** A busy replica is retried after one to two times this fraction of the anti-entropy interval. */
 const BUSY_PART = 0.05;
 const BUSY_TRIES = 20;
 const ASK_TIMEOUT_MS = 5_000;
@@ -33,31 +42,32 @@ const ASK_TIMEOUT_MS = 5_000;
 const TAKEOVER_ROUNDS = 10;
 
 export interface HorizonRoundsOptions extends AllParts<'sharedWith' | 'settle'>, ExpiryPassOptions {
+  /** Runs this node's comparisons one at a time. */
   readonly turns: ExchangeTurns;
 }
 
-/** What one round did, for people. */
+/** A summary of one round, for the log. */
 export interface HorizonRoundReport {
   /** Partitions that had tombstones to drop, or an unfinished vote. */
   readonly voted: number;
   /** Partitions among these whose horizon has moved on all replicas. */
   readonly moved: number;
-  /** Why the other horizons have not moved, each reason once. */
+  /** The distinct reasons why the other horizons have not moved. */
   readonly obstacles: readonly string[];
 }
 
 const NOTHING: HorizonRoundReport = { voted: 0, moved: 0, obstacles: [] };
 
 /**
- * Moves the tombstone GC horizons of the partitions of which this node is the first replica.
+ * Advances the horizons of the partitions for which this node is first in the preference list.
  *
- * Deletes must be kept until all replicas have them. So a horizon stays `horizonLagMs` behind the
- * clock, and does not move while a replica can't be reached. Each round ends with an
+ * Tombstones must be kept until all replicas have them, so a horizon stays `horizonLagMs` behind
+ * the clock, and does not move while a replica is unreachable. Each round ends with an
  * {@link ExpiryPass}, which frees the space of expired values in the meantime.
  *
  * Only partitions with something to drop, or with an unfinished vote, are voted on. If the first
- * replica moves nothing for a long time, for example because its clock is wrong, the next one
- * takes over. Two votes at once do no harm: the later promise ends the earlier vote.
+ * replica makes no progress for a long time, for example because its clock is wrong, the next one
+ * takes over. Concurrent votes are harmless, because the later promise ends the earlier vote.
  */
 export class HorizonRounds extends Loop<HorizonRoundsOptions> {
   protected readonly name = 'the round that lets tombstones be dropped';
@@ -75,7 +85,7 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
     const { moved, voted, obstacles } = report;
     const { log } = this.options;
     const waiting = 'no tombstones can be dropped yet: deleted keys still take up disk space';
-    // Each obstacle is logged once, however long it lasts.
+    // Each reason is logged once, however long it lasts.
     const isNew = obstacles.some((obstacle) => !this.#last.obstacles.includes(obstacle));
     if (moved > 0)
       log.info(
@@ -93,6 +103,7 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
     const { replica, tempo, quarantined } = this.options;
     // A node whose clock is wrong must not choose horizons.
     if (quarantined() || !replica.trees.ready) return NOTHING;
+    // First delete the records that earlier horizons have already made obsolete.
     await untilAborted(replica.horizons.hidden.dropAll(), signal);
     const wallMs = replica.horizons.wallMs - tempo.horizonLagMs;
     // No horizon may be used twice.
@@ -105,6 +116,7 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
   }
 }
 
+/** One round: the votes of all eligible partitions on the same new horizon. */
 class HorizonRound {
   readonly #obstacles = new Set<string>();
   #moved = 0;
@@ -133,7 +145,10 @@ class HorizonRound {
     return { voted: votes.length, moved: this.#moved, obstacles: [...this.#obstacles] };
   }
 
-  /** The votes to run: where the horizon should move, and all replicas can be reached. */
+  /**
+   * Returns a vote for each partition whose horizon should move, and whose replicas are all
+   * reachable.
+   */
   async #votes(): Promise<readonly HorizonVote[]> {
     const { replica, peerOf, placement, clock } = this.options;
     const { members, preference, version } = placement();
@@ -155,8 +170,8 @@ class HorizonRound {
   }
 
   /**
-   * Whether the partition is due for the replica at place `turn` of the preference list. The later
-   * the place, the longer the tombstones must have waited.
+   * Whether the replica at index `rank` of the preference list should run the partition's vote. The
+   * higher the rank, the longer the tombstones must have waited.
    */
   #isOverdue(partition: number, turn: number): boolean {
     const { replica, tempo } = this.options;
@@ -165,7 +180,7 @@ class HorizonRound {
     return replica.trees.dropTimes(partition).earliestMs <= untilMs;
   }
 
-  /** Partitions whose replicas have different horizons, or an unfinished vote. */
+  /** Returns the partitions whose replicas have different horizons, or an unfinished vote. */
   async #unfinished(votes: readonly HorizonVote[]): Promise<ReadonlySet<number>> {
     const { replica } = this.options;
     const unfinished = new Set<number>();
@@ -237,7 +252,7 @@ class HorizonRound {
     }
   }
 
-  /** Takes the next step of several votes at once. Returns those that succeeded. */
+  /** Runs one step of several votes concurrently. Returns the votes for which it succeeded. */
   async #each(
     votes: readonly HorizonVote[],
     step: (vote: HorizonVote) => Promise<void>,
@@ -258,7 +273,7 @@ class HorizonRound {
   }
 }
 
-/** The partitions that are voted on together with each other replica, in order. */
+/** Maps each other replica to the sorted partitions in whose votes it takes part. */
 function byPeer(votes: readonly HorizonVote[], self: Peer): ReadonlyMap<Peer, number[]> {
   const partitions = new Map<Peer, number[]>();
   for (const { partition, replicas } of votes) {

@@ -14,15 +14,25 @@ import type {
 const ASK_TIMEOUT_MS = 5_000;
 
 /**
- * Moves the tombstone GC horizon of one partition through its steps (core/records/horizon.ts) on
- * all replicas.
+ * Gets all replicas of one partition to agree on a new tombstone GC horizon, the version up to
+ * which they drop tombstones (core/records/horizon.ts). horizon-round.ts calls the steps in this
+ * order:
  *
- * The order is promise, comparison, seal, commit. The caller does the comparison, and goes on only
- * if nothing differs at or below the horizon. Each step must succeed on all replicas. If a method
- * rejects (with a KvError that says why), the vote is over.
+ * 1. `promise`: Replicas reject new writes at or below the horizon.
+ * 2. The caller compares the replicas, and continues only if nothing differs at or below the
+ *    horizon.
+ * 3. `seal`: Replicas also reject repair copies there, provided that nothing has changed since the
+ *    promise.
+ * 4. `commit`: Replicas drop the tombstones.
+ *
+ * Each step must succeed on all replicas. If a method rejects (with a KvError that says why), the
+ * vote is over.
  */
 export class HorizonVote {
-  /** The mark that each replica returned with its promise. */
+  /**
+   * Each replica's count of changes below the horizon at the time of its promise. It seals only if
+   * that count is unchanged.
+   */
   #marks: readonly number[] = [];
   #isSealed = false;
 
@@ -67,7 +77,7 @@ export class HorizonVote {
       ]);
       this.#isSealed = true;
     } catch (error) {
-      // A replica that misses this is told in the next vote.
+      // A replica that misses this release is notified in the next vote.
       await this.#all(() => ['release-horizon', { partition, horizon, promised: horizon }]).catch(
         () => {},
       );
@@ -76,8 +86,8 @@ export class HorizonVote {
   }
 
   /**
-   * Commits the horizon, after all have sealed it. A replica that misses this is told in the next
-   * vote. Until then it behaves the same.
+   * Commits the horizon, after all replicas have sealed it. A replica that misses the commit is
+   * notified in the next vote. Until then, it behaves the same.
    */
   async commit(): Promise<void> {
     invariant(this.#isSealed, 'tombstones would be dropped before all replicas sealed the horizon');
@@ -85,6 +95,10 @@ export class HorizonVote {
     await this.#all(() => ['commit-horizon', { partition, horizon, promised: horizon }]);
   }
 
+  /**
+   * Resolves horizons that an earlier vote left sealed. Each is committed if any replica has
+   * committed it, and otherwise released.
+   */
   async #finishEarlier(promises: readonly HorizonPromise[]): Promise<void> {
     const committed = promises.map((one) => one.committed);
     const { partition } = this;
@@ -97,7 +111,7 @@ export class HorizonVote {
     );
   }
 
-  /** Asks all replicas. Waits for every answer, even after a failure. */
+  /** Calls all replicas. Waits for every response, even after a failure. */
   async #all<K extends RpcKind>(
     ask: (place: number) => [kind: K, request: RpcBody<K>],
   ): Promise<RpcReply<K>[]> {

@@ -1,3 +1,7 @@
+// A background task that compacts the store to free the disk space of deleted data. The replica
+// counts its "released" bytes, which have been deleted but not yet compacted away. This task also
+// saves that count on disk, so that it survives a restart.
+
 import { compareKeys } from '../../core/scans/key-range.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { sleep } from '../../io/ports/timers.js';
@@ -7,23 +11,31 @@ import type { HiddenRecords } from '../../replica/tombstones/hidden-records.js';
 import { Loop } from '../loop.js';
 
 /**
- * A compaction reads and writes the whole store. It is worth that when this part of the records, or
- * of their bytes, is gone.
+ * A compaction rewrites the whole store, so it is worthwhile only once this fraction of the records
+ * or bytes has been deleted.
  */
 const WORTHWHILE_PART = 0.05;
-/** Fewer bytes are worth neither a compaction nor a note on disk, unless the disk is full. */
+/**
+ * Fewer released bytes justify neither a compaction nor saving the count, unless the disk is full.
+ */
 const WORTHWHILE_BYTES = 1024 * 1024;
-/** The rest after a step, as a multiple of that step's time. Requests need the disk too. */
+/**
+ * The pause after a compaction step, as a multiple of that step's duration. Requests need the disk
+ * too.
+ */
 const REST = 3;
 const MAX_REST_MS = 10_000;
-/** On a full disk, clients wait for the space. */
+/** The check interval on a full disk, where clients are waiting for the space. */
 const FULL_EVERY_MS = 2_000;
 /** Space that the log and new tables take, and that compaction can't free. */
 const USUAL_BYTES = 64 * 1024 * 1024;
 
 type Needed = 'status' | 'compact' | 'space' | 'releasedBytes' | 'loadMeta' | 'saveMeta';
 
-/** How many records have been removed since the start, and how many bytes wait to be freed. */
+/**
+ * The number of records that were removed since startup, and the released bytes that are waiting to
+ * be freed.
+ */
 interface Gone {
   readonly records: number;
   readonly bytes: number;
@@ -38,16 +50,16 @@ export interface ReclaimOptions extends Omit<SystemPorts, 'random'> {
 }
 
 /**
- * Compacts the store after many keys or bytes were deleted. LevelDB does so by itself only where new
- * writes come, so the disk would stay full for as long as nobody writes. It waits until the deletes
- * have ended, so that one compaction is enough. A full disk does not wait, and takes what it can get.
+ * Compacts the store after many keys or bytes were deleted. LevelDB compacts by itself only where
+ * new writes arrive, so without writes the disk would stay full. The task waits until the deletes
+ * have stopped, so that one compaction is enough. On a full disk, it frees what it can right away.
  */
 export class Reclaim extends Loop<ReclaimOptions> {
   protected readonly name = 'freeing the disk space of deleted keys';
   #lastCheck: Gone = { records: 0, bytes: 0 };
-  /** What was gone when the last compaction began. Its bytes are 0 once it has freed them. */
+  /** The counts when the last compaction began. `bytes` is reset to 0 once it has finished. */
   #lastTry: Gone | undefined;
-  /** The bytes as they are noted on disk, for the next start. */
+  /** The count of released bytes that is saved on disk. Undefined until it has been loaded. */
   #noted: number | undefined;
   #wasFull = false;
   #checkedAtMs = -Infinity;
@@ -75,11 +87,14 @@ export class Reclaim extends Loop<ReclaimOptions> {
   }
 
   /**
-   * The disk may be full of overwritten values, which nobody has counted. But if another program has
-   * taken the reserve, a compaction fits only where keys were deleted, so it waits for all deletes.
+   * Decides whether to compact a full disk. It may be full of overwritten values, which are not
+   * counted, so one compaction runs as soon as it fills up. But if another program has used up the
+   * reserved space, a compaction fits only where keys were deleted, so it waits until the deletes
+   * have stopped.
    */
   #isNeeded(gone: Gone): boolean {
     const areMoreGone = gone.bytes > (this.#lastTry?.bytes ?? 0);
+    // This zero-byte admission succeeds if some of the reserved space is left.
     if (this.options.replica.space?.admit(0, 'repair')) return areMoreGone || !this.#wasFull;
     return areMoreGone && gone.bytes === this.#lastCheck.bytes;
   }
@@ -92,7 +107,8 @@ export class Reclaim extends Loop<ReclaimOptions> {
     if (gone.records !== this.#lastCheck.records) return false;
     const removed = gone.records - (this.#lastTry?.records ?? 0);
     if (removed > 0 && removed >= WORTHWHILE_PART * records) return true;
-    // Earlier releases note nothing on disk, so after a start the size decides too.
+    // Earlier releases did not save the count, so the store's size also decides until the first
+    // compaction after startup.
     return this.#lastTry === undefined && storeBytes > 2 * liveBytes + USUAL_BYTES;
   }
 
@@ -101,8 +117,9 @@ export class Reclaim extends Loop<ReclaimOptions> {
     this.#lastTry = gone;
     const { storeBytes: before } = await replica.status();
     if (gone.bytes >= WORTHWHILE_BYTES) {
-      // Values that were written and deleted lately become one table together with their deletes.
-      // LevelDB compacts a table only with another one, and the note makes that.
+      // Values that were recently written and deleted are flushed into one table together with
+      // their deletes. LevelDB compacts a table only with another one, and saving the count creates
+      // that second table.
       await replica.compact();
       await this.#note();
     }
@@ -111,7 +128,7 @@ export class Reclaim extends Loop<ReclaimOptions> {
       const beganMs = clock.monotonicMs();
       const next = await replica.compact(from);
       if (next === undefined) break;
-      // Only a write shows that a compaction has failed.
+      // The step made no progress. Only a write reveals that a compaction has failed, so make one.
       if (from !== undefined && compareKeys(next, from) === 0) await this.#note();
       from = next;
       const restMs = replica.space?.isFull ? 0 : REST * (clock.monotonicMs() - beganMs);

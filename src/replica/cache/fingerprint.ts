@@ -1,3 +1,6 @@
+// Computes the fingerprint by which the in-memory key index (key-index.ts) identifies a key, so
+// that the index does not have to store the keys themselves.
+
 import { createHash } from 'node:crypto';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
 
@@ -6,24 +9,25 @@ const WIDE_PRIME = 2 ** 32 - 5;
 const NARROW_PRIME = 2 ** 23 - 15;
 const SUMS = 3;
 
-/** Longer keys have no fingerprint of their own. Coordinators refuse them. */
+/** Longer keys all get a zero fingerprint. Coordinators reject such keys. */
 export const MAX_KEY_BYTES = DEFAULT_LIMITS.maxKeyBytes;
 
 export const FINGERPRINT_SEED_BYTES = 16;
 
 /**
- * 87 bits that stand for a key in memory: a universal hash (Carter and Wegman 1979).
+ * An 87-bit universal hash of a key (Carter and Wegman 1979).
  *
- * Each of three parts is the sum of (byte + 1) × factor over the key, modulo a prime, with a random
- * factor for each position. Two different keys differ at some position, if only in that one has
- * ended. Whatever the other factors are, just one value of the factor there makes the sums equal.
- * So any two keys have the same fingerprint with a chance of about 2^-87. Nobody can choose keys
- * that do worse, because the factors are drawn at each start and never leave the process.
+ * Each of its three parts is the sum of (byte + 1) × factor over the key, modulo a prime, with a
+ * random factor for each position. Two different keys differ at some position, even if only because
+ * one of them has ended. Whatever the other factors are, just one value of the factor at that
+ * position makes the sums equal. Any two keys therefore collide with a probability of about 2^-87.
+ * An attacker cannot raise that probability by choosing keys, because the factors are generated at
+ * each start and never leave the process.
  *
  * The sums are exact in a double: 4,096 bytes × 2^8 × 2^32 is 2^52.
  */
 export class Fingerprint {
-  /** The parts for the last key: 32, 32 and 23 bits. */
+  /** The result of the last {@link compute} call: three parts of 32, 32 and 23 bits. */
   readonly parts = new Int32Array(SUMS);
   readonly #factors: Uint32Array;
 
@@ -33,7 +37,9 @@ export class Fingerprint {
     this.#factors = new Uint32Array(new Uint8Array(bytes).buffer);
   }
 
-  /** Sets {@link parts}. They are zero for a key that is too long. */
+  /**
+   * Computes the key's fingerprint into {@link parts}. All parts are zero if the key is too long.
+   */
   take(key: Uint8Array): void {
     const factors = this.#factors;
     let a = 0;
@@ -52,14 +58,14 @@ export class Fingerprint {
   }
 }
 
-/** The same as `%` for sums up to 2^52. Beyond 32 bits, that operator is much slower. */
+/** Equivalent to `%` for sums up to 2^52. The operator is much slower beyond 32 bits. */
 function modulo(sum: number, prime: number): number {
   return sum - Math.floor(sum / prime) * prime;
 }
 
 /**
- * Keys that count up give sums at regular distances, which would crowd some buckets. This is the
- * finalizer of MurmurHash3. It maps different numbers to different ones.
+ * Applies the MurmurHash3 finalizer, which is a bijection. Without it, sequential keys would give
+ * evenly spaced sums, and crowd some buckets.
  */
 function scatter(sum: number): number {
   let mixed = Math.imul(sum ^ (sum >>> 16), 0x85ebca6b);

@@ -4,28 +4,34 @@ import { compareKeys, LONG_KEY_BYTES } from '../../core/scans/key-range.js';
 
 /** The length of each key is stored before it. Keys have at most 4,096 bytes. */
 const LENGTH_BYTES = 2;
-/** A block has room for half as many keys again, and for at least this many short ones. */
+/** A block reserves space for 50% more keys, and at least for this many short ones. */
 const MIN_SPARE_KEYS = 32;
 const SHORT_KEY_BYTES = 32;
-/** The objects of a block on the JavaScript heap. */
+/** The estimated size of a block's objects on the JavaScript heap. */
 const OVERHEAD_BYTES = 1_024;
 
 /**
- * The keys of one range, in a buffer of fixed size. New keys are appended, and only their offsets
- * are kept sorted. So an insertion moves no key, and a view of a key stays valid forever.
+ * One block of the sorted key cache that speeds up scans (sorted-keys.ts). It holds the keys of the
+ * range [gte, lt) in a fixed-size buffer.
+ *
+ * New keys are appended, and only their offsets are kept sorted. An insertion therefore moves no
+ * key, and a view of a key stays valid forever.
  */
 export class KeyBlock {
   readonly gte: Uint8Array;
-  /** Empty if the range has no end. */
+  /** The exclusive end of the range. Empty if the range is unbounded. */
   lt: Uint8Array;
+  /** The number of keys in the block. */
   length = 0;
-  /** Whether a scan has read the block since it was made, or last considered for eviction. */
+  /** Whether a scan has read the block since it was created or last considered for eviction. */
   isRead = false;
-  /** The memory that the block takes. It never changes. */
+  /** The block's memory footprint, which never changes. */
   readonly bytes: number;
   readonly #buffer: ArrayBuffer;
   readonly #data: Uint8Array;
+  /** The offset in `#data` of each key, in key order. */
   readonly #offsets: Uint32Array;
+  /** The offset of the first free byte in `#data`. */
   #end = 0;
 
   /** `keys` must be sorted and distinct. */
@@ -47,7 +53,7 @@ export class KeyBlock {
     return new Uint8Array(this.#buffer, offset + LENGTH_BYTES, readU16(this.#data, offset));
   }
 
-  /** The index of the first key that is not below `key`. */
+  /** Returns the index of the first key that is at or above `key`, by binary search. */
   indexFrom(key: Uint8Array): number {
     let low = 0;
     for (let high = this.length; low < high;) {
@@ -58,7 +64,7 @@ export class KeyBlock {
     return low;
   }
 
-  /** Returns false if the key is new and there is no room for it. */
+  /** Adds the key unless it is present. Returns false if the key is new and the block is full. */
   add(key: Uint8Array): boolean {
     const index = this.indexFrom(key);
     if (this.#isAt(index, key)) return true;
@@ -86,7 +92,7 @@ export class KeyBlock {
     return index < this.length && this.#compare(index, key) === 0;
   }
 
-  /** As `compareKeys(this.keyAt(index), key)`, without allocating a view. */
+  /** Equivalent to `compareKeys(this.keyAt(index), key)`, but allocates no view for short keys. */
   #compare(index: number, key: Uint8Array): number {
     const data = this.#data;
     const offset = this.#offsets[index] as number;

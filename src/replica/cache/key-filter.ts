@@ -1,11 +1,13 @@
 /**
- * A Bloom filter (Bloom 1970) over keys that are given as two 32-bit hashes. It always reports a
- * key that was added. It reports 1 % of the others if it has 16 bits for each key, and 5 % with 8.
+ * A Bloom filter (Bloom 1970) in which the key index (key-index.ts) records the keys that it has no
+ * entry for. Callers pass each key as two 32-bit hashes. There are no false negatives. The false
+ * positive rate is 1% with 16 bits per key, and 5% with 8.
  *
- * One hash chooses a word, and the other four bits in it. So a key costs one access to memory, and
- * a filter with few keys takes few pages of it.
+ * The first hash selects a word, and the second selects four bits in that word. A lookup therefore
+ * costs one memory access, and a filter with few keys touches few memory pages.
  */
 export class KeyFilter {
+  /** Allocated when the first key is added. */
   #words: Int32Array | undefined;
 
   constructor(private readonly bytes: number) {}
@@ -16,7 +18,7 @@ export class KeyFilter {
     words[at] = (words[at] as number) | bitsOf(bitsHash);
   }
 
-  /** False if no key with these hashes was added. */
+  /** Returns false only if no key with these hashes was added. */
   mayHave(wordHash: number, bitsHash: number): boolean {
     const words = this.#words;
     if (words === undefined) return false;
@@ -28,7 +30,10 @@ export class KeyFilter {
   }
 }
 
-/** A shift uses the lowest five bits of its count. */
+/**
+ * Builds a mask of up to four bits from the hash. Each shift uses only the low five bits of its
+ * count.
+ */
 function bitsOf(hash: number): number {
   return (1 << hash) | (1 << (hash >>> 5)) | (1 << (hash >>> 10)) | (1 << (hash >>> 15));
 }

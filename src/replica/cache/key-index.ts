@@ -1,56 +1,65 @@
+// The replica's in-memory index from each key to the header of its record (digest, flags and
+// version). It lets writes and header reads skip the disk. `KnownRecords` keeps it in sync with the
+// store.
+
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { DIGEST_BYTES, HEADER_BYTES } from '../../core/records/record.js';
 import { Fingerprint, MAX_KEY_BYTES } from './fingerprint.js';
 import { KeyFilter } from './key-filter.js';
 
-// Slot n has the start of bucket n, and one entry, which may be in any bucket.
+// The byte offsets of the fields in a slot. Slot n holds the head pointer of bucket n, and one
+// entry, which may belong to any bucket's chain.
 const BUCKET_AT = 0;
 const NEXT_AT = 4;
-/** The three parts of the fingerprint. The last takes the upper 23 bits of its three bytes. */
+/** The three parts of the fingerprint. The third takes the upper 23 bits of its three bytes. */
 const FIRST_AT = 8;
 const SECOND_AT = 12;
 const THIRD_AT = 16;
 const THIRD_SHIFT = 9;
-/** The lowest bit of this byte: the entry has been used since the clock hand passed it. */
+/** The lowest bit of this byte is set if the entry was used since the clock hand last passed it. */
 const USED_AT = 18;
-/** The size of the record, rounded up to a power of `SIZE_STEP`. */
+/** The record's size, rounded up to a power of `SIZE_STEP` and stored as the exponent. */
 const SIZE_AT = 19;
 const SIZE_STEP = 1.07;
 const SIZES = Uint32Array.from({ length: 256 }, (_, power) => Math.ceil(SIZE_STEP ** power));
 const HEADER_AT = 20;
 const SLOT_BYTES = HEADER_AT + HEADER_BYTES;
 
-/** The share of the filter, for each slot: enough for five times as many keys as there are slots. */
+/** Bloom filter bytes per slot. This is enough for five times as many keys as there are slots. */
 const FILTER_BYTES = 5;
 export const INDEX_BYTES_A_KEY = SLOT_BYTES + FILTER_BYTES;
 
 const PAGE_BITS = 12;
 const PAGE_SLOTS = 1 << PAGE_BITS;
+/** The null slot number: the end of a chain, or a key that was not found. */
 const NONE = -1;
 
 /**
- * The header of each key's record, for as many keys as there is room for. A key for which the index
- * has no header is *left out*, and is noted in a Bloom filter. So of a key that it was told of, the
- * index has the last header, or {@link mayHave} is true. It never has an earlier header.
+ * Stores the record header of as many keys as fit in its memory. A key whose header is not stored
+ * is *unindexed*, and is recorded in a Bloom filter instead. For every key that was added, the
+ * index therefore has the latest header, or at least {@link mayHave} is true. It never has an
+ * outdated header.
  *
- * It is a hash table with chains, by {@link Fingerprint}. It grows by one slot and one bucket at a
- * time (linear hashing, Litwin 1980), in pages that never move. So it takes memory only as keys
- * come, never pauses to grow, and makes no garbage. When it is full, a new key replaces one that
- * was not used lately (the clock algorithm, Corbató 1968).
+ * The index is a chained hash table, keyed by {@link Fingerprint}. It grows by one slot and one
+ * bucket at a time (linear hashing, Litwin 1980), in pages that never move. It thus allocates
+ * memory only as keys arrive, never pauses to rehash, and creates no garbage. When it is full, a
+ * new key evicts one that was not used recently (the clock algorithm, Corbató 1968).
  */
 export class KeyIndex {
+  /** The maximum number of entries. */
   readonly capacity: number;
-  /** The largest record that it was told of, with its key, in bytes. */
+  /** The size of the largest record seen so far, including its key. */
   largest = 0;
   readonly #fingerprint: Fingerprint;
   readonly #leftOut: KeyFilter;
   readonly #pages: DataView[] = [];
-  /** How many slots, and so buckets, are in use or free. */
+  /** The number of allocated slots, whether in use or free. This is also the number of buckets. */
   #slots = 0;
-  /** How many keys have a header here. */
+  /** The number of keys whose header is stored. */
   size = 0;
-  /** The first of the slots whose entries were removed. They form a chain too. */
+  /** The head of the free list, which chains the slots whose entries were removed. */
   #free = NONE;
+  /** The slot that the clock algorithm considers next for eviction. */
   #hand = 0;
 
   /** `seed` must be random and secret. */
@@ -60,12 +69,12 @@ export class KeyIndex {
     this.#leftOut = new KeyFilter(this.capacity * FILTER_BYTES);
   }
 
-  /** The part of its memory that the index has not taken yet. */
+  /** The part of its memory budget that the index has not allocated yet. */
   get unusedBytes(): number {
     return Math.max(this.capacity - this.#pages.length * PAGE_SLOTS, 0) * SLOT_BYTES;
   }
 
-  /** A copy of the header. */
+  /** Returns a copy of the key's header, if it is indexed, and marks the entry as recently used. */
   get(key: Uint8Array): Uint8Array | undefined {
     const slot = this.#find(key);
     if (slot === NONE) return undefined;
@@ -78,8 +87,8 @@ export class KeyIndex {
   }
 
   /**
-   * Copies the header into `target`, and returns the {@link roundedSize} of the record; undefined if
-   * the key is not here. This is for scans, so it does not count as a use of the key.
+   * Copies the header into `target`, and returns the record's {@link roundedSize}, or undefined if
+   * the key is not indexed. This is meant for scans, so it does not mark the entry as used.
    */
   copyHeader(key: Uint8Array, target: Uint8Array): number | undefined {
     const slot = this.#find(key);
@@ -90,19 +99,19 @@ export class KeyIndex {
     return this.#sizeAt(slot);
   }
 
-  /** At least the bytes of the record, or 0 if that is at most `SMALL_BYTES` or it is not here. */
+  /** Like {@link recordSize}, but returns 0 if the size is at most `SMALL_BYTES` or is unknown. */
   sizeOf(key: Uint8Array): number {
     const bytes = this.largest <= SMALL_BYTES ? 0 : (this.bytesOf(key) ?? 0);
     return bytes <= SMALL_BYTES ? 0 : bytes;
   }
 
-  /** At least the bytes of the record. Undefined if it is not here. */
+  /** Returns the record's size in bytes, rounded up, or undefined if the key is not indexed. */
   bytesOf(key: Uint8Array): number | undefined {
     const slot = this.#find(key);
     return slot === NONE ? undefined : this.#sizeAt(slot);
   }
 
-  /** Whether the index has a header for the key, and it is not that of `record`. */
+  /** Returns whether the index has a header for the key that does not match `record`. */
   contradicts(key: Uint8Array, record: Uint8Array | undefined): boolean {
     const slot = this.#find(key);
     if (slot === NONE) return false;
@@ -113,14 +122,14 @@ export class KeyIndex {
     return false;
   }
 
-  /** False if the index was never told of the key, or has removed it. */
+  /** Returns false only if the key was never added, or has been removed. */
   mayHave(key: Uint8Array): boolean {
     return this.#find(key) !== NONE || this.#mayBeLeftOut();
   }
 
   /**
-   * Keeps the header, which is the first 25 bytes of `record`, and the size of the record. Returns by
-   * about how many bytes the earlier record was larger; undefined if the index had none.
+   * Stores the header (the first 25 bytes of `record`) and the record's size. Returns approximately
+   * how many bytes larger the previous record was, or undefined if the key was not indexed.
    */
   set(key: Uint8Array, record: Uint8Array, bytes = record.length): number | undefined {
     this.largest = Math.max(this.largest, key.length + bytes);
@@ -132,8 +141,8 @@ export class KeyIndex {
   }
 
   /**
-   * As {@link set}, for a record that may be outdated: does nothing if the index may have been told
-   * of the key. Displaces no other key.
+   * Like {@link set}, for a record that may be outdated. Does nothing if the key may have been
+   * added already, and never evicts another key.
    */
   offer(key: Uint8Array, record: Uint8Array): void {
     this.largest = Math.max(this.largest, key.length + record.length);
@@ -142,13 +151,13 @@ export class KeyIndex {
     else this.#write(this.#insert(), record, record.length);
   }
 
-  /** The key may have any record, or none. */
+  /** Drops the key's entry and adds the key to the filter: it may now have any record, or none. */
   leaveOut(key: Uint8Array): void {
     this.remove(key);
     this.#noteLeftOut();
   }
 
-  /** The key has no record. Returns about how large it was; undefined if the index had none. */
+  /** Removes a key whose record is gone. Returns the record's rounded size, if it was indexed. */
   remove(key: Uint8Array): number | undefined {
     const slot = this.#find(key);
     if (slot === NONE) return undefined;
@@ -156,14 +165,17 @@ export class KeyIndex {
     return this.#sizeAt(slot);
   }
 
-  /** Keeps the pages, which will be filled again. */
+  /** Removes all entries, but keeps the pages for reuse. */
   clear(): void {
     this.#slots = this.size = this.#hand = 0;
     this.#free = NONE;
     this.#leftOut.clear();
   }
 
-  /** The slot of the key, or NONE. Methods that take no key go on with this one. */
+  /**
+   * Returns the key's slot, or NONE. As a side effect, it leaves the key's fingerprint in
+   * `#fingerprint`, on which `#insert`, `#mayBeUnindexed` and `#addToFilter` then operate.
+   */
   #find(key: Uint8Array): number {
     this.#fingerprint.take(key);
     if (this.size === 0) return NONE;
@@ -190,7 +202,9 @@ export class KeyIndex {
     this.#leftOut.add(parts[0] as number, parts[1] as number);
   }
 
-  /** A new entry counts as unused, so keys that come once displace each other. */
+  /**
+   * Allocates an entry. It starts as unused, so that keys that are seen only once evict each other.
+   */
   #insert(): number {
     if (this.size === this.capacity) this.#evict();
     let slot = this.#free;
@@ -216,7 +230,9 @@ export class KeyIndex {
     return SIZES[this.#pageOf(slot).getUint8(offsetOf(slot) + SIZE_AT)] as number;
   }
 
-  /** All slots must have entries. The hand passes few, so that no call takes long. */
+  /**
+   * Evicts one entry; every slot must be occupied. The hand's travel is capped to bound latency.
+   */
   #evict(): void {
     let slot = this.#hand;
     for (let passed = 0; passed < PAGE_SLOTS && this.#setUsed(slot, 0) === 1; passed++) {
@@ -227,7 +243,7 @@ export class KeyIndex {
     this.#release(slot);
   }
 
-  /** Returns what the bit was. */
+  /** Sets the entry's used bit, and returns the previous value. */
   #setUsed(slot: number, bit: 0 | 1): number {
     const page = this.#pageOf(slot);
     const at = offsetOf(slot) + USED_AT;
@@ -236,6 +252,7 @@ export class KeyIndex {
     return byte & 1;
   }
 
+  /** Unlinks the entry from its bucket's chain, and puts its slot on the free list. */
   #release(slot: number): void {
     let before = this.#bucketOf(this.#read(slot, FIRST_AT));
     let field = BUCKET_AT;
@@ -246,7 +263,10 @@ export class KeyIndex {
     this.size -= 1;
   }
 
-  /** Adds a slot. Its bucket takes its entries from the one whose number lacks the highest bit. */
+  /**
+   * Adds a slot and returns its number. The new bucket is split off from the bucket whose number is
+   * the same without the highest bit.
+   */
   #grow(): number {
     const added = this.#slots++;
     if (added === this.#pages.length * PAGE_SLOTS) {
@@ -265,13 +285,16 @@ export class KeyIndex {
     return added;
   }
 
+  /** Inserts the entry at the head of its bucket's chain. */
   #link(slot: number): void {
     const bucket = this.#bucketOf(this.#read(slot, FIRST_AT));
     this.#store(slot, NEXT_AT, this.#read(bucket, BUCKET_AT));
     this.#store(bucket, BUCKET_AT, slot);
   }
 
-  /** The lowest bits of the hash; one bit fewer if that bucket does not exist yet. */
+  /**
+   * Maps a hash to a bucket by its low bits, using one bit fewer if that bucket does not exist yet.
+   */
   #bucketOf(hash: number): number {
     const mask = maskOf(this.#slots);
     const bucket = hash & mask;
@@ -291,7 +314,7 @@ export class KeyIndex {
   }
 }
 
-/** The size that the index keeps for a record of this many bytes: up to 7 % more. */
+/** Returns the size that the index stores for a record of this many bytes: up to 7% more. */
 export function roundedSize(bytes: number): number {
   return SIZES[powerOf(bytes)] ?? bytes;
 }
@@ -304,7 +327,7 @@ function offsetOf(slot: number): number {
   return (slot & (PAGE_SLOTS - 1)) * SLOT_BYTES;
 }
 
-/** All bits up to the highest one of a positive number. */
+/** Returns a mask of all bits up to the highest set bit of a positive number. */
 function maskOf(number: number): number {
   return -1 >>> Math.clz32(number);
 }

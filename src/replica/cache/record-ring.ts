@@ -1,45 +1,53 @@
+// The replica's cache of whole records, which lets reads and Paxos prepares skip the disk.
+// `KnownRecords` gets a key's current header from the key index, and looks the record up here by
+// that header.
+
 import { HEADER_BYTES } from '../../core/records/record.js';
 import { compareBytesAt, readI32, readU16, writeU16 } from '../../core/records/version.js';
 
-/** Longer records are not kept, because a few of them would displace thousands. */
+/** Larger records are not cached, because a few of them would evict thousands of small ones. */
 export const MAX_RECORD_BYTES = 4_096;
 /** The length of each record is stored before it. */
 const LENGTH_BYTES = 2;
 const FIRST_BYTES = 8 * 1024 * 1024;
 
-/** The table of places has a set of four for this many bytes of the ring. */
+/** The lookup table is 4-way set-associative, with one set per `RING_BYTES_PER_SET` of the ring. */
 const WAYS = 4;
 const BYTES_A_SET = 256;
 const SET_BYTES = WAYS * Float64Array.BYTES_PER_ELEMENT;
 
-/** The place of a record that was not kept. */
+/** The position that stands for a record that is not cached. */
 export const NOWHERE = 0;
 const NO_WAY = -1;
 
 /**
- * A ring buffer of records. A record stays at its place until newer ones have overwritten it, so
- * nothing has to be removed or garbage-collected. It is found by its header, which no other record
- * has. So whoever knows the current header of a key cannot get an outdated record.
+ * A ring buffer of records. A record stays at its position until newer ones overwrite it, so
+ * nothing has to be removed or garbage-collected. Records are looked up by their header, which is
+ * unique. A caller that knows a key's current header therefore cannot get an outdated record.
  */
 export class RecordRing {
   readonly #maxBytes: number;
   #buffer = new ArrayBuffer(0);
   #slab = new Uint8Array(this.#buffer);
-  /** By the digest of the record. */
+  /** The lookup table. It holds record positions, in the set that each record's digest selects. */
   #places = new Float64Array(0);
-  /** Places keep growing from round to round. Those below `#end - #slab.length` are gone. */
+  /**
+   * The position of the next record. Positions keep growing from one lap of the ring to the next.
+   * Those below `#end - #slab.length` have been overwritten.
+   */
   #end = NOWHERE + 1;
   #addedInRound = 0;
 
-  /** `bytes`: the most that the ring and its table take. */
+  /** `bytes` is the memory limit for the ring and its lookup table together. */
   constructor(bytes: number) {
     this.#maxBytes = Math.floor((bytes * BYTES_A_SET) / (BYTES_A_SET + SET_BYTES));
     this.#resize(FIRST_BYTES);
   }
 
   /**
-   * Copies the record. `keys` is how many there are: the ring grows only if a round has no room for
-   * a record of each. So a small store takes little memory, however often its records change.
+   * Copies the record into the cache. `keyCount` is the number of indexed keys. The ring grows only
+   * if one lap cannot hold a record for each key, so a small store uses little memory however often
+   * its records change.
    */
   add(record: Uint8Array, keys: number): void {
     const bytes = LENGTH_BYTES + record.length;
@@ -53,8 +61,8 @@ export class RecordRing {
   }
 
   /**
-   * If the record with this header is kept, keeps `record` instead, and returns true. It takes the
-   * same place if it fits, so that writes do not push the records of other keys out.
+   * If the record with this header is cached, replaces it with `record` and returns true. The new
+   * record reuses the position if it fits, so that writes do not evict the records of other keys.
    */
   replace(header: Uint8Array, record: Uint8Array, keys: number): boolean {
     const way = this.#wayOf(header);
@@ -66,15 +74,15 @@ export class RecordRing {
     return true;
   }
 
-  /** The place of the record with this header, or {@link NOWHERE}. */
+  /** Returns the position of the record with this header, or {@link NOT_CACHED}. */
   find(header: Uint8Array): number {
     const way = this.#wayOf(header);
     return way === NO_WAY ? NOWHERE : (this.#places[way] as number);
   }
 
   /**
-   * The record at `place`, unless it has been overwritten. A view, valid until the next record is
-   * added or replaced.
+   * Returns the record at `position`, or undefined if it has been overwritten. The result is a view
+   * that is valid until the next record is added or replaced.
    */
   get(place: number): Uint8Array | undefined {
     const slab = this.#slab;
@@ -96,6 +104,7 @@ export class RecordRing {
     places[oldest] = place;
   }
 
+  /** Returns the lookup table index of the record with this header, or NO_WAY. */
   #wayOf(header: Uint8Array): number {
     const slab = this.#slab;
     const first = this.#setOf(header);
@@ -108,16 +117,22 @@ export class RecordRing {
     return NO_WAY;
   }
 
-  /** The same as `place % length`, which is much slower for numbers that may exceed 32 bits. */
+  /**
+   * Equivalent to `position % length`, which is much slower for numbers that may exceed 32 bits.
+   */
   #offsetOf(place: number): number {
     const { length } = this.#slab;
     return (place - Math.floor(place / length) * length) >>> 0;
   }
 
+  /** Returns the lookup table index at which the header's set starts. */
   #setOf(header: Uint8Array): number {
     return ((readI32(header, 0) >>> 2) % (this.#places.length / WAYS)) * WAYS;
   }
 
+  /**
+   * Wraps around, or grows the ring if the finished lap added fewer records than there are keys.
+   */
   #endRound(left: number, keys: number): void {
     const { length } = this.#slab;
     const rounds = keys / Math.max(this.#addedInRound, 1);
@@ -126,7 +141,9 @@ export class RecordRing {
     this.#addedInRound = 0;
   }
 
-  /** Drops all records: it skips a whole round, so that no earlier place is valid. */
+  /**
+   * Reallocates the ring and drops all records. Skipping a whole lap invalidates all old positions.
+   */
   #resize(wanted: number): void {
     const bytes = Math.min(wanted, this.#maxBytes);
     this.#buffer = new ArrayBuffer(bytes);

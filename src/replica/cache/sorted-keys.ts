@@ -1,57 +1,63 @@
+// An in-memory cache of the keys in recently scanned ranges. It lets a scan
+// (../reads/range-scan.ts) list keys in order without opening a LevelDB iterator. `KnownRecords`
+// reports new and removed keys to it.
+
 import { copyOf, NO_BYTES } from '../../core/bytes.js';
 import { compareKeys, isBelow, keyAfter } from '../../core/scans/key-range.js';
 import type { ReplicaScan } from '../../io/messages/peer.js';
 import { MAX_KEY_BYTES } from './fingerprint.js';
 import { KeyBlock } from './key-block.js';
 
-/** A block that overflows is split if its keys have more bytes than this, or else only renewed. */
+/** An overflowing block is split if its keys exceed this size. Otherwise it is only reallocated. */
 const SPLIT_BYTES = 16 * 1024;
-/** A cache with less free memory than this is full. Few blocks are larger. */
+/** The cache counts as full when it has less free memory than this. Few blocks are larger. */
 const MIN_FREE_BYTES = 256 * 1024;
 
-/** An empty `lt` has no end. The range *starts* at `gte`, or at `lt` if it is reversed. */
+/** An empty `lt` means unbounded. The range *starts* at `gte`, or at `lt` if it is reversed. */
 export type KeyRange = Pick<ReplicaScan, 'gte' | 'lt' | 'reverse'>;
 
-/** The first keys of a range, in its direction and without a gap. */
+/** The first consecutive keys of a range, in scan direction. */
 export interface KeyRun {
   readonly keys: readonly Uint8Array[];
-  /** What follows these keys; undefined if the range ends with them. */
+  /** The remainder of the range, or undefined if the range ends with these keys. */
   readonly rest: KeyRange | undefined;
 }
 
-/** The keys that a load has read from the start of its range, in its direction. */
+/** The keys that a load has read from the start of its range, in scan direction. */
 export interface LoadedKeys {
   readonly keys: readonly Uint8Array[];
-  /** The range has no other keys. If false, there must be at least one. */
+  /** Whether the range has no further keys. If this is false, `keys` must not be empty. */
   readonly isComplete: boolean;
 }
 
 /**
- * The keys of the ranges that have been scanned, in sorted blocks that do not overlap. A block has
- * every key of its range that is on disk or is being written. It may also have keys that are gone.
+ * Holds keys in sorted, non-overlapping blocks. A block lists every key of its range that is on
+ * disk or is being written. It may also list keys that no longer exist.
  *
- * Only scans load blocks, so writes to other ranges cost next to nothing. For the same reason a
- * block that overflows is dropped, unless a scan has read it lately.
+ * Only scans load blocks, so writes to other ranges cost almost nothing. For the same reason, a
+ * block that overflows is dropped unless a scan has read it recently.
  */
 export class SortedKeys {
-  /** The memory that the blocks take. */
+  /** The total memory used by the blocks. */
   bytes = 0;
   readonly #blocks: KeyBlock[] = [];
   /** The index of the block that is the next candidate for eviction. */
   #hand = 0;
-  /** For each load in progress, the added keys that its cursor may not see. */
+  /** For each load in flight, the keys added in the meantime, which its cursor may miss. */
   readonly #loads = new Set<Uint8Array[]>();
   /** The new keys of the batch that is being written. */
   #writing: readonly Uint8Array[] = [];
 
   constructor(private readonly maxBytes: () => number) {}
 
-  /** Whether another block would displace none. */
+  /** Whether another block can be loaded without evicting one. */
   get hasRoom(): boolean {
     return this.bytes + MIN_FREE_BYTES <= this.maxBytes();
   }
 
-  /** Up to `count` keys from the block in which the range starts; undefined if there is none. */
+  /**
+   * Returns up to `count` keys from the block in which the range starts, if that block is cached.
+   */
   read(range: KeyRange, count: number): KeyRun | undefined {
     const { gte, lt, reverse } = range;
     const block = this.#blocks[this.#indexOfStart(range)];
@@ -72,8 +78,8 @@ export class SortedKeys {
   }
 
   /**
-   * Loads the block in which `range` starts. `readStore` gets the range from there to the next
-   * block, and may read any part of it, or give up.
+   * Loads the block in which `range` starts. `readStore` receives the uncached range from there to
+   * the next block. It may read any prefix of that range, or return undefined to give up.
    */
   async load(
     range: KeyRange,
@@ -91,7 +97,7 @@ export class SortedKeys {
     }
   }
 
-  /** Call this with the new keys of a batch before it is written, and {@link wrote} afterwards. */
+  /** Call this with a batch's new keys before it is written, and {@link afterWrite} afterwards. */
   willWrite(keys: readonly Uint8Array[]): void {
     this.#writing = keys;
     for (const key of keys) this.add(key);
@@ -103,16 +109,17 @@ export class SortedKeys {
     this.#evict();
   }
 
-  /** The key may be on disk. */
+  /** Records that the key may be on disk. */
   add(key: Uint8Array): void {
-    // Only damage makes such a key. No block can hold it, so its range must be read from the store.
+    // Only corruption produces such a key. No block can hold it, so its range must be read from the
+    // store.
     if (key.length > MAX_KEY_BYTES) return this.invalidate(key);
     for (const added of this.#loads) added.push(copyOf(key));
     const index = this.#indexOf(key);
     if (index >= 0 && !(this.#blocks[index] as KeyBlock).add(key)) this.#overflow(index, key);
   }
 
-  /** The key is no longer on disk. */
+  /** Records that the key is no longer on disk. */
   remove(key: Uint8Array): void {
     const index = this.#indexOf(key);
     if (index < 0) return;
@@ -120,19 +127,20 @@ export class SortedKeys {
     this.#mergeIfEmpty(index);
   }
 
-  /** Drops the block whose range has this key. */
+  /** Drops the block whose range contains this key. */
   invalidate(key: Uint8Array): void {
     const index = this.#indexOf(key);
     if (index >= 0) this.#drop(index);
   }
 
-  /** Drops all blocks, and the results of the loads in progress. */
+  /** Drops all blocks, and discards the results of the loads in flight. */
   clear(): void {
     this.#blocks.length = this.bytes = 0;
     this.#loads.clear();
     this.#writing = [];
   }
 
+  /** Creates a block from a finished load, plus the keys that were `added` while it ran. */
   #insert(asked: KeyRange, { keys, isComplete }: LoadedKeys, added: readonly Uint8Array[]): void {
     // Another load may have filled a part of the gap meanwhile.
     const gap = this.#gapAt(asked);
@@ -152,7 +160,7 @@ export class SortedKeys {
     this.#evict();
   }
 
-  /** The block at `index` has no room for the new `key`. */
+  /** Reallocates, splits or drops the block at `index`, which is too full for the new `key`. */
   #overflow(index: number, key: Uint8Array): void {
     const block = this.#blocks[index] as KeyBlock;
     this.#drop(index);
@@ -172,7 +180,10 @@ export class SortedKeys {
     this.bytes += block.bytes;
   }
 
-  /** Otherwise the scans of a queue would pass ever more empty blocks. */
+  /**
+   * Merges an empty block into the adjacent one before it. Otherwise, scans of a job queue, whose
+   * oldest keys are continually deleted, would cross ever more empty blocks.
+   */
   #mergeIfEmpty(index: number): void {
     const block = this.#blocks[index];
     if (block?.length !== 0) return;
@@ -182,7 +193,10 @@ export class SortedKeys {
     this.#drop(index);
   }
 
-  /** Drops blocks that no scan has read since the hand last passed them (the clock algorithm). */
+  /**
+   * Enforces the memory limit by dropping blocks that no scan has read since the hand last passed
+   * them (the clock algorithm).
+   */
   #evict(): void {
     while (this.bytes > this.maxBytes()) {
       this.#hand %= this.#blocks.length;
@@ -198,7 +212,10 @@ export class SortedKeys {
     this.bytes -= block.bytes;
   }
 
-  /** The range from the start of `range` to the next block; undefined if it starts in a block. */
+  /**
+   * Returns the range from the start of `range` to the next block, or undefined if `range` starts
+   * in a block.
+   */
   #gapAt(range: KeyRange): KeyRange | undefined {
     const { gte, lt, reverse } = range;
     const index = this.#indexOfStart(range);
@@ -209,7 +226,7 @@ export class SortedKeys {
       : { gte, lt: this.#blocks[index + 1]?.gte ?? NO_BYTES, reverse };
   }
 
-  /** The only block in which the range can start, or -1. */
+  /** Returns the index of the only block in which the range can start, or -1. */
   #indexOfStart({ gte, lt, reverse }: KeyRange): number {
     if (!reverse) return this.#countUpTo(gte) - 1;
     if (lt.length === 0) return this.#blocks.length - 1;
@@ -218,13 +235,13 @@ export class SortedKeys {
     return block !== undefined && compareKeys(block.gte, lt) === 0 ? index - 1 : index;
   }
 
-  /** The block whose range has this key, or -1. */
+  /** Returns the index of the block whose range contains this key, or -1. */
   #indexOf(key: Uint8Array): number {
     const index = this.#countUpTo(key) - 1;
     return index >= 0 && isBelow(key, (this.#blocks[index] as KeyBlock).lt) ? index : -1;
   }
 
-  /** How many blocks begin at or before `key`. */
+  /** Counts the blocks that begin at or before `key`. */
   #countUpTo(key: Uint8Array): number {
     let low = 0;
     for (let high = this.#blocks.length; low < high;) {
@@ -236,18 +253,20 @@ export class SortedKeys {
   }
 }
 
-/** For a block that begins before the start of the range: whether it reaches that far. */
+/**
+ * Given a block that begins before the start of the range, returns whether it reaches that start.
+ */
 function holdsStart(block: KeyBlock, { gte, lt, reverse }: KeyRange): boolean {
   if (!reverse) return isBelow(gte, block.lt);
   return block.lt.length === 0 || !isBelow(block.lt, lt);
 }
 
-/** The part of the range that follows `key` in its direction. */
+/** Returns the part of the range that follows `key` in scan direction. */
 export function rangeAfter({ gte, lt, reverse }: KeyRange, key: Uint8Array): KeyRange {
   return reverse ? { gte, lt: key, reverse } : { gte: keyAfter(key), lt, reverse };
 }
 
-/** The part of the range from its start up to and including `key`. */
+/** Returns the part of the range from its start up to and including `key`. */
 function rangeThrough({ gte, lt, reverse }: KeyRange, key: Uint8Array): KeyRange {
   return reverse ? { gte: key, lt, reverse } : { gte, lt: keyAfter(key), reverse };
 }

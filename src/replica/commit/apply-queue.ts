@@ -1,18 +1,25 @@
+// The bounded queue in which a replica's writes wait for the next group commit (group-commit.ts).
+// It splits them into groups, each of which is written as one batch with one sync.
+
 import type { MemoryPlan } from '../../core/memory-plan.js';
 import type { ApplyCall } from '../../io/messages/peer.js';
 
-/** Writes to commit together. Parallel arrays, so that nothing is allocated for a call. */
+/** Writes to commit together. The arrays are parallel, so that nothing is allocated per call. */
 export interface PendingGroup {
   readonly calls: ApplyCall[];
+  /** For each call, the number that its caller uses to match the response. */
   readonly slots: number[];
   bytes: number;
 }
 
 export interface QueueBounds {
-  /** The most calls and bytes of records in a group. A single record may exceed the bytes. */
+  /** The maximum calls and record bytes in one group. A single record may exceed `groupBytes`. */
   readonly groupCalls: number;
   readonly groupBytes: number;
-  /** The most calls and bytes that may wait. More are refused at once, while that is cheap. */
+  /**
+   * The maximum calls and bytes in the queue. Further calls are rejected early, while that is
+   * cheap.
+   */
   readonly queueCalls: number;
   readonly queueBytes: number;
 }
@@ -24,15 +31,18 @@ export const DEFAULT_QUEUE_BOUNDS: QueueBounds = {
   queueBytes: 64 * 1024 * 1024,
 };
 
-/** The queue takes the backlog of its own coordinator, and the budget for writes of other nodes. */
+/**
+ * Sizes the queue to hold the local coordinator's backlog plus the budget for other nodes' writes.
+ */
 export function queueBoundsOf(memory: MemoryPlan | undefined): QueueBounds {
   if (memory === undefined) return DEFAULT_QUEUE_BOUNDS;
   return { ...DEFAULT_QUEUE_BOUNDS, queueBytes: memory.backlogBytes + memory.callBytes };
 }
 
-/** Writes that wait for a group commit, in their order. Each joins a group when it arrives. */
+/** A FIFO queue of writes. Each write is assigned to a group when it arrives. */
 export class ApplyQueue {
   readonly #groups: PendingGroup[] = [];
+  /** The number of queued calls across all groups. */
   length = 0;
   #bytes = 0;
 
@@ -61,7 +71,7 @@ export class ApplyQueue {
     return true;
   }
 
-  /** Takes the next group. No more calls join it. */
+  /** Removes and returns the oldest group. No further calls can join it. */
   take(): PendingGroup | undefined {
     const group = this.#groups.shift();
     if (group !== undefined) {

@@ -1,3 +1,10 @@
+// The replica's source of events for watches. After each sync, the group commit reports the stored
+// records here, and their keys are appended to an in-memory buffer that watches read.
+//
+// An *epoch* is one uninterrupted recording: a buffer position is valid only within its epoch. An
+// epoch starts when a watch needs it, and ends if a change may have been missed or no watch has
+// needed it for an hour.
+
 import { partitionOf } from '../../core/cluster/placement.js';
 import {
   changedOf,
@@ -14,31 +21,35 @@ import type { HeldKey } from './held-key.js';
 import { horizonVersion } from '../../core/records/horizon.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
-/** The buffer is filled for this long after it was last needed, so that a watcher can come back. */
+/** Recording continues this long after it was last needed, so that a watcher can resume. */
 const KEEP_MS = 3_600_000;
-/** A node counts as watched for this long after a call. It is longer than any call waits. */
+/** A node counts as watched for this long after a watch call. No call waits as long as this. */
 const WATCHED_MS = 60_000;
 
-/** The replica, as its change buffer sees it. */
+/** What the change buffer needs from its replica. */
 interface Disk {
-  /** Whether the replica serves, and knows what is on its disk. */
+  /** Returns whether the replica is serving, and knows what is on its disk. */
   isSound(): boolean;
   serves(partition: number): boolean;
-  /** The tombstone GC horizon that it has committed. */
+  /** Returns the partition's committed tombstone GC horizon. */
   horizonOf(partition: number): Uint8Array;
-  /** Resolves when the batch that is being written has been reported. Rejects if the disk fails. */
+  /**
+   * Resolves when the batch in flight has been reported to the buffer. Rejects if the disk fails.
+   */
   whenReported(): Promise<void>;
 }
 
-/** Remembers in memory which keys have changed on this disk, while somebody watches. */
+/** Records which keys have changed on this replica, as long as watches need that. */
 export class ChangeBuffer {
-  /** The size of the next epoch. Simulations make it small, so that it runs full. */
+  /** The capacity of the next epoch. Simulations reduce it to make the buffer overflow. */
   bytes = 32 * 1024 * 1024;
-  /** Called when entries were added, or the epoch has ended. It must not read the replica yet. */
+  /**
+   * Called when entries were added or the epoch ended. It must not read the replica synchronously.
+   */
   onChange: () => void = () => {};
-  /** Called when a watcher comes to a node that had none. */
+  /** Called when a node that had no watchers gets one. */
   onWatched: () => void = () => {};
-  /** Each listener gets what every group commit has stored, with or without an epoch. */
+  /** Each listener receives the records that every group commit stores, even without an epoch. */
   readonly listeners = new Set<(winners: readonly HeldKey[]) => void>();
   #epoch: Epoch | undefined;
   #keptUntilMs = 0;
@@ -49,7 +60,7 @@ export class ChangeBuffer {
     private readonly disk: Disk,
   ) {}
 
-  /** Undefined while nothing is remembered. */
+  /** The current epoch, or undefined while nothing is being recorded. */
   get epoch(): Epoch | undefined {
     return this.#epoch;
   }
@@ -58,12 +69,18 @@ export class ChangeBuffer {
     return this.disk.serves(partition);
   }
 
-  /** The epoch, if watchers ask this node. Its comparisons must then be reported. */
+  /**
+   * The current epoch, if this node has watchers. Its anti-entropy comparisons must then be
+   * reported to {@link recordComparison}.
+   */
   get watched(): Epoch | undefined {
     return this.options.clock.monotonicMs() < this.#watchedUntilMs ? this.#epoch : undefined;
   }
 
-  /** Fills the buffer for a watch on another node, which may move here. Undefined if it can't. */
+  /**
+   * Starts or extends recording, for a watch on another node that may fail over to this one.
+   * Returns the epoch, or undefined if the replica is not healthy.
+   */
   keep(): Epoch | undefined {
     if (!this.disk.isSound()) return undefined;
     const { clock, random } = this.options;
@@ -72,7 +89,7 @@ export class ChangeBuffer {
     return this.#epoch;
   }
 
-  /** As {@link keep}, for somebody who watches on this node. */
+  /** Like {@link keepRecording}, for a watch that this node serves. */
   watch(): Epoch | undefined {
     const before = this.watched;
     const epoch = this.keep();
@@ -82,15 +99,16 @@ export class ChangeBuffer {
   }
 
   /**
-   * The records are on disk. If they were added before the sync, a page could pass their entries
-   * while no read finds them yet.
+   * Adds entries for records that have been synced. If they were added before the sync, a watch
+   * page could advance past the entries while reads cannot find the records yet.
    */
   wrote(winners: readonly HeldKey[]): void {
     for (const listener of this.listeners) listener(winners);
     const epoch = this.#epoch;
     if (epoch === undefined || winners.length === 0) return;
     for (const { key, keyHash, stored, winner } of winners) {
-      // Copies for a partition that is still joining would push out the entries that watchers need.
+      // Records copied into a partition that is not served yet would evict entries that watchers
+      // need.
       if (!this.serves(partitionOf(keyHash))) continue;
       if (this.#staysAbsent(keyHash, winner as Uint8Array, stored)) continue;
       if (!repeats(winner as Uint8Array, stored)) epoch.add(key, keyHash, winner);
@@ -100,9 +118,10 @@ export class ChangeBuffer {
   }
 
   /**
-   * Whether a round has stored a tombstone for a key that was absent anyway, as it does for an
-   * intent. Its last change is then the version of absence. Any other tombstone below the horizon
-   * may be a delete that this replica missed, of a value that a watcher got from another replica.
+   * Returns whether a Paxos round has stored a tombstone for a key that was already absent, as it
+   * does to hold a transaction's intent. The record's last change is then the version of an absent
+   * key: zero or the horizon. Any other tombstone below the horizon may be a delete that this
+   * replica missed, of a value that a watcher received from another replica.
    */
   #staysAbsent(keyHash: number, record: Uint8Array, before: Uint8Array | undefined): boolean {
     if (isPlainRecord(record) || !isTombstone(record) || !isTombstone(before ?? record))
@@ -112,7 +131,7 @@ export class ChangeBuffer {
     return changed.wallMs === 0 || compareVersions(changed, horizon) === 0;
   }
 
-  /** A damaged record has been replaced, perhaps by a newer one that this disk never had. */
+  /** Adds an entry for a repaired record, which may be newer than any that this replica had. */
   repaired(key: Uint8Array, keyHash: number, record: Uint8Array | undefined): void {
     this.#epoch?.add(key, keyHash, record);
     this.onChange();
@@ -124,7 +143,10 @@ export class ChangeBuffer {
     this.onChange();
   }
 
-  /** Reports a comparison that began in `epoch` and counts (core/watch/comparisons.ts). */
+  /**
+   * Records a successful anti-entropy comparison with `nodeId` that began in `epoch`. `theirs` is
+   * that node's buffer position. core/watch/comparisons.ts explains how watches use this.
+   */
   async compared(
     epoch: Epoch,
     nodeId: string,
@@ -132,7 +154,7 @@ export class ChangeBuffer {
     theirs: BufferPosition | undefined,
   ): Promise<void> {
     try {
-      // The comparison may have read records from the disk whose entries are still to come.
+      // The comparison may have read records from disk whose entries have not been added yet.
       await this.disk.whenReported();
     } catch {
       return;
@@ -142,8 +164,8 @@ export class ChangeBuffer {
 }
 
 /**
- * Whether users see no change: an expired value was replaced with its tombstone, or a round is
- * known to have stored the same value again.
+ * Returns whether the record changes nothing that users see: an expired value was replaced with its
+ * tombstone, or a Paxos round is known to have stored the same value again.
  */
 function repeats(record: Uint8Array, before: Uint8Array | undefined): boolean {
   if (before === undefined) return false;

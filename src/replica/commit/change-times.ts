@@ -1,39 +1,40 @@
 /**
- * The number of entries. Keys with the same lowest bits of their hash share one. A change of one
- * key then only keeps reads of the others from being remembered.
+ * The size of the table. Keys whose hashes have the same low bits share an entry. That is safe: a
+ * change to one key then only prevents concurrent reads of the others from being cached.
  */
 const TIMES = 8_192;
 
 /**
- * When each key last changed on disk, counted in changes. A read runs concurrently with commits,
- * so its record may have been replaced by the time it returns. This tells whether it was.
+ * Tracks when each key last changed on disk, on a logical clock that ticks once per change. Reads
+ * run concurrently with commits, so a record may have been replaced by the time its read returns.
+ * `KnownRecords` checks for that here before it caches the record.
  */
 export class ChangeTimes {
   readonly #changedAt = new Float64Array(TIMES);
   #allChangedAt = 0;
   #now = 0;
 
-  /** Take this before reading the store. */
+  /** The current logical time. Capture it before reading the store. */
   get now(): number {
     return this.#now;
   }
 
-  /** The key has changed. Reads that begin now see the change. */
+  /** Records that the key has changed. Reads that begin from now on see the change. */
   changed(keyHash: number): void {
     this.#changedAt[keyHash & (TIMES - 1)] = ++this.#now;
   }
 
-  /** As {@link changed}, for all keys. */
+  /** Like {@link recordChange}, for all keys. */
   anyChanged(): void {
     this.#allChangedAt = ++this.#now;
   }
 
-  /** No read can be relied on until {@link anyChanged} is called. */
+  /** Treats every read as outdated until {@link recordAllChanged} is called. */
   willChange(): void {
     this.#allChangedAt = Number.POSITIVE_INFINITY;
   }
 
-  /** Whether a read that began at `since` has seen the last change of the key. */
+  /** Returns whether a read that began at logical time `since` has seen the key's last change. */
   isUnchanged(keyHash: number, since: number): boolean {
     return (
       this.#allChangedAt <= since && (this.#changedAt[keyHash & (TIMES - 1)] as number) <= since

@@ -1,3 +1,7 @@
+// The state of one batch of writes while group-commit.ts processes it. The group commit calls `add`
+// for each write, looks up the keys' current records, calls `decide`, syncs the winning records,
+// and finally calls `respond` or `respondWithFailure`.
+
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { Space } from '../../io/ports/store.js';
 import { answerTo, applyRecord, type CheckGuard } from './apply.js';
@@ -11,28 +15,34 @@ import type { PromisedBallots } from '../paxos/promised-ballots.js';
 /** What the calls of a group commit are checked against. */
 export interface CommitParts extends GuardParts {
   readonly known: KnownRecords;
-  /** Why a call that has waited in the queue is refused now. */
+  /**
+   * Revalidates a call after its wait in the queue. Returns a rejection if it is no longer valid.
+   */
   readonly recheck: (call: ApplyCall | PrepareCall) => ReplicaFailure | undefined;
 }
 
 /** The writes of one group commit, and their keys. */
 export class CommitGroup implements CommittingKeys {
   readonly #calls: ApplyCall[] = [];
+  /** For each call, the number that its caller uses to match the response. */
   readonly #slots: number[] = [];
-  /** The key of each call. Calls for the same key share it. */
+  /** The state of each call's key. Calls for the same key share one object. */
   readonly #held: HeldKey[] = [];
-  /** A hash table by the lowest bits of the key hash. A Map would be resized while it fills. */
+  /** A chained hash table of the keys, by the low hash bits. A Map would be resized as it fills. */
   readonly #chains: (HeldKey | undefined)[] = [];
-  /** By index, the calls that a horizon or a promise refuses. Nearly always there are none. */
+  /** The rejections from {@link decide}, by call index. There are almost never any. */
   #refused: Map<number, ReplicaFailure> | undefined;
 
-  /** `calls`: about how many there will be. */
+  /** `calls` is the expected number of calls, which sizes the hash table. */
   constructor(calls: number) {
     const chains = powerOfTwoFrom(calls);
     for (let i = 0; i < chains; i++) this.#chains.push(undefined);
   }
 
-  /** Adds a call. Returns its key if it is new in the group: the caller must look that up. */
+  /**
+   * Adds a call. If its key is new to the group, returns the key's state, for which the caller must
+   * look up the stored record.
+   */
   add(call: ApplyCall, slot: number): HeldKey | undefined {
     const chain = this.#chainOf(call.keyHash);
     const next = this.#chains[chain];
@@ -60,12 +70,12 @@ export class CommitGroup implements CommittingKeys {
     return held !== undefined;
   }
 
-  /** Returns the key if the group has a write for it. */
+  /** Returns the key's state if the group has a write for it. */
   find(key: Uint8Array, keyHash: number): HeldKey | undefined {
     return find(this.#chains[this.#chainOf(keyHash)], keyHash, key);
   }
 
-  /** Applies the calls in their order. Returns the keys whose record must be written. */
+  /** Applies the calls in order, in memory. Returns the keys that have a new record to write. */
   decide(
     horizons: HorizonTable,
     promises: PromisedBallots,
@@ -89,12 +99,15 @@ export class CommitGroup implements CommittingKeys {
     return winners;
   }
 
-  /** The calls that {@link decide} has not refused, whether they have won or not. */
+  /** Returns the calls that {@link decide} has not rejected, whether their records won or lost. */
   accepted(): ApplyCall[] {
     return this.#calls.filter((_, index) => this.#refusalOf(index) === undefined);
   }
 
-  /** The winners are on disk. */
+  /**
+   * Responds to all calls once the winning records are on disk. Returns how many records were
+   * stored (`applied`), and how many lost to an equal or newer one (`kept`).
+   */
   answer(): { readonly applied: number; readonly kept: number } {
     let applied = 0;
     let kept = 0;
@@ -109,7 +122,7 @@ export class CommitGroup implements CommittingKeys {
     return { applied, kept };
   }
 
-  /** The winners may not be on disk. */
+  /** Responds to all calls after a failed write, when the winning records may not be on disk. */
   answerFailure(failure: ReplicaFailure): void {
     for (let i = 0; i < this.#calls.length; i++) {
       const answer = this.#refusalOf(i) ?? failure;
@@ -121,7 +134,9 @@ export class CommitGroup implements CommittingKeys {
     return keyHash & (this.#chains.length - 1);
   }
 
-  /** Why the call is refused, whether the commit succeeds or not. */
+  /**
+   * Returns the call's rejection, if it has one that applies whether or not the commit succeeds.
+   */
   #refusalOf(index: number): ReplicaFailure | undefined {
     return (this.#held[index] as HeldKey).failure ?? this.#refused?.get(index);
   }

@@ -25,21 +25,25 @@ const OVERLOADED = refused('OVERLOADED', 'too many writes wait for the disk of t
 export interface GroupCommitOptions extends CommitParts, Omit<SystemPorts, 'random'> {
   readonly store: ReopeningStore;
   readonly bounds: QueueBounds;
-  /** The counter on disk. */
+  /** The commit counter that is currently on disk. */
   readonly commitCounter: number;
 }
 
 /**
- * The only writer of the store. A write is answered after its sync, which takes milliseconds, so
- * writes share syncs. One loop takes all calls that wait, looks up their keys together, decides
- * in memory which records win, writes one synced batch, and answers. Calls that come meanwhile
- * form the next group.
+ * The only writer of a replica's LevelDB store. A write is acknowledged only after a disk sync,
+ * which takes milliseconds, so concurrent writes share one sync. A single loop takes the waiting
+ * calls, looks up their keys together, decides in memory which records win, writes one synced
+ * batch, and responds. Calls that arrive in the meantime form the next group.
  *
- * A key is not looked up if the index has its header, or knows that it is new. The index matches
- * the disk, because nothing else writes to it, and one batch is written at a time.
+ * Besides record writes, the loop handles Paxos prepares ({@link prepare}), metadata updates
+ * ({@link change}) and tasks that must run between batches ({@link runExclusive}).
+ *
+ * A key is not read from disk if the in-memory key index has its header or knows that the key is
+ * new. The index matches the disk, because there is no other writer and only one batch is written
+ * at a time.
  */
 export class GroupCommit {
-  /** How many batches have been committed on this folder, over all starts. */
+  /** The sequence number of the last batch committed to this data folder. It survives restarts. */
   commitCounter: number;
   /** How many records have become the newest of their key on disk. */
   applied = 0;
@@ -56,12 +60,15 @@ export class GroupCommit {
   #changes: PendingChange[] = [];
   #tasks: PendingTask[] = [];
 
-  /** Runs while there is work. Starts a turn after the first call, so that others can join it. */
+  /**
+   * The running loop, if there is work. It starts one event loop turn after the first call, so that
+   * other calls can join the group.
+   */
   #loop: Promise<void> | undefined;
   #stopping = false;
-  /** Refuses all calls from a failed commit until the store has been reopened. */
+  /** The rejection that all calls get after a failed commit, until the store has been reopened. */
   #failure: ReplicaFailure | undefined;
-  /** How long a group usually takes, and whether the present one hangs. */
+  /** Tracks how long a commit usually takes, and whether the current one is stalled. */
   readonly times = new AnswerTimes();
 
   constructor(private readonly options: GroupCommitOptions) {
@@ -73,7 +80,7 @@ export class GroupCommit {
     this.#known.walk();
   }
 
-  /** How many calls wait for a commit. */
+  /** The number of writes that are waiting for a commit. */
   get waiting(): number {
     return this.#queue.length;
   }
@@ -84,9 +91,9 @@ export class GroupCommit {
   }
 
   /**
-   * Accepts a call whose record has been checked. It is answered exactly once, and never within
-   * this call. If a failure is returned, the call was not accepted, will have no effect, and the
-   * caller must answer it.
+   * Queues a write whose record has been validated. The call gets exactly one response, tagged with
+   * `slot`, and never synchronously. If a failure is returned instead, the call was not queued and
+   * will have no effect, and the caller must respond to it.
    */
   apply(call: ApplyCall, slot: number): ReplicaFailure | undefined {
     const refusal = this.#refusal();
@@ -96,7 +103,10 @@ export class GroupCommit {
     return undefined;
   }
 
-  /** As {@link apply}. The promise is on disk before the call is answered. */
+  /**
+   * Like {@link apply}, for a Paxos prepare. The promise is on disk before the call gets its
+   * response.
+   */
   prepare(call: PrepareCall, slot: number): ReplicaFailure | undefined {
     const refusal = this.#refusal();
     if (refusal !== undefined) return refusal;
@@ -107,32 +117,36 @@ export class GroupCommit {
     return undefined;
   }
 
-  /** As {@link change}, for one entry of the meta family. */
+  /** Like {@link change}, for a single metadata entry. */
   putMeta(key: Uint8Array, value: Uint8Array): Promise<void> {
     return this.change((batch) => void batch.put(key, value));
   }
 
   /**
-   * Lets `fill` add entries to the next batch, of a family that only the caller writes. Resolves
-   * when it is synced. Rejects with a KvError, whose outcome is unknown if the sync failed.
+   * Lets `fill` add entries to the next batch. They must belong to a key family
+   * (../store/layout.ts) that only the caller writes. Resolves when the batch is synced. Rejects
+   * with a KvError, whose outcome is unknown if the sync failed.
    */
   change(fill: (batch: StoreBatch) => void): Promise<void> {
     return this.#enqueue((caller) => this.#changes.push({ fill, ...caller }));
   }
 
   /**
-   * Runs `run` while no batch is being written, so that what it reads cannot change. Then syncs
-   * what it added to its batch, and calls the function that it returned, to update memory. All
-   * writes wait meanwhile, so it may take a few milliseconds only. If it throws, nothing is
-   * written, and this rejects with that error. Else it rejects with a KvError.
+   * Calls `run` while no batch is being written, so that what it reads cannot change. Then syncs
+   * the entries that it added to its batch, and calls the function that it returned, which updates
+   * in-memory state. All writes wait in the meantime, so `run` must finish within a few
+   * milliseconds.
+   *
+   * If `run` throws, nothing is written and this rejects with the same error. Any other failure
+   * rejects with a KvError.
    */
   alone(run: (batch: StoreBatch) => Promise<(() => void) | void>): Promise<void> {
     return this.#enqueue((caller) => this.#tasks.push({ run, ...caller }));
   }
 
   /**
-   * For tasks of {@link alone}: deletes the record of `key`, which has this header, with its
-   * index entry. Call the returned function once the batch is synced.
+   * Deletes the record of `key`, which has this header, and its segment index entry. This is for
+   * use in {@link runExclusive} tasks. Call the returned function once the batch is synced.
    */
   remove(batch: StoreBatch, key: Uint8Array, keyHash: number, header: Uint8Array): () => void {
     batch.del(recordKey(key)).del(segmentEntryKey(keyHash, key));
@@ -141,8 +155,8 @@ export class GroupCommit {
   }
 
   /**
-   * Accepts no further calls. Resolves when all accepted calls are answered: to false if the
-   * store failed and could not be reopened.
+   * Stops accepting calls, and resolves when all accepted calls have their responses. Resolves to
+   * false if the store has failed and could not be reopened.
    */
   async stop(): Promise<boolean> {
     this.#stopping = true;
@@ -164,6 +178,7 @@ export class GroupCommit {
     return this.#stopping ? STOPPING : this.#failure;
   }
 
+  /** Starts the commit loop unless it is running. */
   #wake(): void {
     this.#store.meter?.queued();
     if (this.#loop !== undefined) return;
@@ -187,8 +202,8 @@ export class GroupCommit {
       } else rejectAll(changes, this.#failure);
       this.times.answered(beganMs, this.options.clock.monotonicMs());
       if (this.#failure !== undefined) await this.#recover(this.#failure);
-      // Let the answers leave first. Calls that arrive meanwhile join the next group, which saves
-      // syncs.
+      // Yield so that the responses are sent first. Calls that arrive in the meantime join the next
+      // group, which saves syncs.
       if (this.#hasWork) await nextTurn(this.options.timers);
     }
     this.#loop = undefined;
@@ -229,6 +244,10 @@ export class GroupCommit {
     else task.reject(new KvError(failure.code, failure.message, { outcome: 'unknown' }));
   }
 
+  /**
+   * Commits one group: looks up its keys, decides, writes and syncs, responds, and updates the
+   * caches.
+   */
   async #commit(
     group: PendingGroup | undefined,
     prepares: PrepareGroup | undefined,
@@ -268,14 +287,20 @@ export class GroupCommit {
     this.#known.remember(lookedUp, winners);
   }
 
-  /** A guard may depend on a decision that is in the same batch. Both then reach the disk together. */
+  /**
+   * Creates the guard check for a group. The guard of a Paxos accept may depend on a transaction
+   * decision in the same batch. That is safe, because both reach the disk together.
+   */
   #guardsOf(writes: CommitGroup): CheckGuard {
     const findDecision: FindDecision = (key, keyHash) =>
       writes.find(key, keyHash)?.winner ?? this.#known.open.findDecision(key);
     return (call, guard, holds) => this.guards.check(call, guard, holds, findDecision);
   }
 
-  /** Adds the calls that are still valid, and looks up their keys. Returns those it had to read. */
+  /**
+   * Adds the calls that are still valid to `writes`, and looks up their keys' current records.
+   * Returns the keys that had to be read from disk.
+   */
   async #gather(writes: CommitGroup, group: PendingGroup): Promise<readonly HeldKey[]> {
     const nowMs = this.options.clock.monotonicMs();
     const unknown: HeldKey[] = [];
@@ -295,7 +320,7 @@ export class GroupCommit {
     return unknown;
   }
 
-  /** Writes and syncs one batch. A failure says whether the batch may be on disk nevertheless. */
+  /** Writes and syncs one batch. A failure's kind is 'failed' if the batch may still be on disk. */
   async #write(
     winners: readonly HeldKey[],
     changes: readonly PendingChange[],
@@ -340,14 +365,16 @@ export class GroupCommit {
   }
 
   /**
-   * After a failed commit nobody knows what is on disk. So caches are dropped, waiting calls are
-   * refused, and the store is reopened, as often as it takes. Reads go on if the disk allows it.
+   * Recovers from a failed commit, after which the disk's contents are unknown. Drops the caches,
+   * rejects the waiting calls, and keeps trying to reopen the store. Reads continue if the disk
+   * allows it.
    */
   async #recover(failure: ReplicaFailure): Promise<void> {
     this.#known.clear();
     this.#refuseWaiting(failure);
     let logged = '';
-    // Log each obstacle once, not at every attempt: the log may be on the same full disk.
+    // Log each reason once rather than at every attempt, because the log may be on the same full
+    // disk.
     const logOnce = (obstacle: string): void => {
       if (obstacle !== logged) this.options.log.warn({ event: 'disk.full' }, obstacle);
       logged = obstacle;
@@ -388,7 +415,7 @@ export class GroupCommit {
   }
 }
 
-/** The promise for which a caller waits. */
+/** Settles the promise that a caller is waiting for. */
 interface Caller {
   readonly resolve: () => void;
   readonly reject: (error: unknown) => void;
@@ -399,7 +426,7 @@ interface PendingChange extends Caller {
   readonly fill: (batch: StoreBatch) => void;
 }
 
-/** A task that waits for its turn: see `GroupCommit.alone`. */
+/** A task that waits to run between batches: see `GroupCommit.runExclusive`. */
 interface PendingTask extends Caller {
   readonly run: (batch: StoreBatch) => Promise<(() => void) | void>;
 }

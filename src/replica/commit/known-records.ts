@@ -30,39 +30,49 @@ import type { ChangeBuffer } from './change-buffer.js';
 import type { Snapshots } from '../snapshots/snapshots.js';
 import { OpenRecords } from '../paxos/open-records.js';
 
+/** The assertion message for methods that must not run while a batch is being written. */
 const DURING_BATCH = 'the index was taken for the disk while a batch was being written';
 
 /** The keys of a group that is being committed. */
 export interface CommittingKeys {
-  /** Whether a key with this hash is in the group. */
+  /** Returns whether the group has a key with this hash. */
   mentions(keyHash: number): boolean;
 }
 
 /**
- * What memory knows of the records on disk: their headers, some of the records themselves, the order
- * of some keys, the hash trees, and which records are damaged.
+ * Owns a replica's in-memory view of its records on disk: the index of record headers (digest,
+ * flags and version), the record cache, the sorted keys for scans, the Merkle trees, and the set of
+ * corrupt keys. Reads, scans and the group commit consult it before they go to the disk.
  *
- * This knowledge must match the disk exactly, because writes are decided by it. That holds because
- * the group commit, the only writer of the store, reports each batch here after its sync. What a
- * read has found is remembered only if no batch has changed the key since the read began.
- * ../README.md has the whole argument.
+ * This view must match the disk exactly, because it decides which writes win. Two rules ensure that
+ * (../README.md has the full argument):
+ *
+ * - The group commit, the store's only writer, reports each batch here: {@link beforeCommit}, then
+ *   {@link onSynced} and {@link finishCommit}, or {@link onCommitFailed}.
+ * - The result of a read is cached only if no batch has changed the key since the read began.
+ *   Readers capture {@link changeSeq} beforehand for that check.
  */
 export class KnownRecords {
-  /** The records of earlier moments, for backups. */
+  /** The point-in-time snapshots that backups read. */
   snapshots: Snapshots | undefined;
 
-  /** True while a batch is being written that removes records. Reads may miss them already. */
+  /**
+   * True while a batch that removes records is being written. Reads may already miss those records.
+   */
   isRemoving = false;
   /**
-   * By about how many bytes records have shrunk or gone, less what they have grown since. The store
-   * frees that space only when it compacts. Whoever starts a compaction subtracts the bytes.
+   * The approximate net number of bytes by which records have shrunk or been removed. The store
+   * frees that space only when it compacts, so the code that starts a compaction subtracts from
+   * this.
    */
   releasedBytes = 0;
 
   readonly index: KeyIndex;
   readonly sortedKeys: SortedKeys;
   readonly lockAges: LockAges;
+  /** The transaction intents and decisions that are still unresolved. */
   readonly open: OpenRecords;
+  /** Loads the key index in the background, and reports whether it is complete. */
   readonly storedKeys: StoredKeys;
   readonly #records: RecordRing;
   readonly #changes = new ChangeTimes();
@@ -94,9 +104,10 @@ export class KnownRecords {
   }
 
   /**
-   * Where the items end that one read of the store may ask for, from `start` on and up to `last`.
-   * LevelDB tells the size of a record only by reading it. So a read takes as many keys as would fit
-   * into a sixteenth of the memory if each unknown record were the largest. At least one.
+   * Returns the exclusive end, at most `last`, of the items from `start` that one store read should
+   * fetch. LevelDB reveals a record's size only by reading it. A read therefore takes as many keys
+   * as would fit into a sixteenth of the memory if each record of unknown size were the largest,
+   * and at least one key.
    */
   endOfRead(items: readonly { readonly key: Uint8Array }[], start: number, last: number): number {
     const { index, storedKeys } = this;
@@ -111,37 +122,39 @@ export class KnownRecords {
     return end;
   }
 
-  /** Whether memory knows what is on disk for the key. If so, `held.stored` is set to it. */
+  /**
+   * Returns whether the key's state on disk is known without a read. If so, sets `keyState.stored`.
+   */
   recall(held: HeldKey): boolean {
     invariant(this.#committing === undefined, DURING_BATCH);
     held.stored = this.index.get(held.key);
     return held.stored !== undefined || !this.mayHave(held.key);
   }
 
-  /** False: the key is not on disk. No batch may be in progress. */
+  /** Returns false only if the key is certainly not on disk. No batch may be in flight. */
   mayHave(key: Uint8Array): boolean {
     return !this.storedKeys.complete || this.index.mayHave(key);
   }
 
   /**
-   * The header of the record on disk, synced. Undefined if it is not known, or if the batch that
-   * is being written may have changed it: once a reader has seen the new record, none may see the
-   * old one.
+   * Returns the header of the key's synced record. Returns undefined if it is unknown, or if the
+   * batch in flight may have changed it: once one reader has seen the new record, no reader may see
+   * the old one.
    */
   header(key: Uint8Array, keyHash: number): Uint8Array | undefined {
     if (this.#committing?.mentions(keyHash) === true) return undefined;
     return this.index.get(key);
   }
 
-  /** As {@link header}, in the form of {@link KeyIndex.copyHeader}. */
+  /** Like {@link header}, with the calling convention of {@link KeyIndex.copyHeader}. */
   copyHeader(key: Uint8Array, keyHash: number, target: Uint8Array): number | undefined {
     if (this.#committing?.mentions(keyHash) === true) return undefined;
     return this.index.copyHeader(key, target);
   }
 
   /**
-   * As {@link header}, for any key of the store. It does not count as a use of the key, because
-   * background work reads all keys.
+   * Like {@link header}, but takes a raw store key. It does not mark the key as recently used,
+   * because background work reads all keys.
    */
   expectedHeader(storeKey: Uint8Array): Uint8Array | undefined {
     if (!isRecordKey(storeKey)) return undefined;
@@ -150,28 +163,39 @@ export class KnownRecords {
     return this.copyHeader(key, hash32(key), header) === undefined ? undefined : header;
   }
 
-  /** Whether memory knows that the key has no record, also while a batch is being written. */
+  /**
+   * Returns whether the key is known to have no record. This is safe while a batch is in flight.
+   */
   isAbsent(key: Uint8Array, keyHash: number): boolean {
     return !this.mayHave(key) && this.#committing?.mentions(keyHash) !== true;
   }
 
-  /** As {@link header}, for the whole record. It is a view: copy it before the cache changes. */
+  /**
+   * Like {@link header}, for the whole record. The result is a view: copy it before the cache
+   * changes.
+   */
   record(key: Uint8Array, keyHash: number): Uint8Array | undefined {
     const header = this.header(key, keyHash);
     return header && this.recordWith(header);
   }
 
-  /** The cached record with this header, as a view. */
+  /** Returns a view of the cached record with this header, if there is one. */
   recordWith(header: Uint8Array): Uint8Array | undefined {
     return this.#records.get(this.#records.find(header));
   }
 
-  /** Take this before reading the disk, and pass it to {@link learn} with the record. */
+  /**
+   * A counter of changes to the store. Capture it before reading the disk, and pass it to
+   * {@link verifyRead} and {@link cacheRead} with the result.
+   */
   get moment(): number {
     return this.#changes.now;
   }
 
-  /** Whether the record is the same as at that moment, and no read can have seen another one. */
+  /**
+   * Returns whether the key is unchanged since `changeSeq`, so that no read can have seen another
+   * record.
+   */
   isUnchanged(keyHash: number, moment: number): boolean {
     return (
       this.#changes.isUnchanged(keyHash, moment) && this.#committing?.mentions(keyHash) !== true
@@ -179,9 +203,10 @@ export class KnownRecords {
   }
 
   /**
-   * Whether a read that began at `moment` has found what was written: an intact record, or none, as
-   * the index says. If not, the key is noted as damaged. Damage to a key, or to the store's own
-   * fields, leaves no bad checksum. It hides the record, and shows an older one or none.
+   * Checks the result of a read that began at `changeSeq`: the record must pass its checksum, and
+   * it or its absence must agree with the index. Otherwise marks the key as corrupt and returns
+   * false. The index check is needed because damage to a key or to LevelDB's own fields breaks no
+   * checksum. Such damage hides the record, and exposes an older one or none.
    */
   confirms(
     key: Uint8Array,
@@ -195,7 +220,7 @@ export class KnownRecords {
     }
     if (this.isRemoving || !this.isUnchanged(keyHash, moment)) return true;
     if (!this.index.contradicts(key, record)) return true;
-    // The store tells whoever has opened it of a damaged file.
+    // If this finds a damaged file, the store itself notifies the code that opened it.
     this.store.checkFiles?.().catch(() => {});
     this.forget(key, keyHash);
     this.corrupt.add(key, keyHash, true);
@@ -203,20 +228,19 @@ export class KnownRecords {
   }
 
   /**
-   * Remembers an intact record that was read, unless it may have been replaced since the read
-   * began.
+   * Caches an intact record that was read, unless it may have been replaced since the read began.
    */
   learn(key: Uint8Array, keyHash: number, record: Uint8Array, moment: number): void {
     if (!this.#changes.isUnchanged(keyHash, moment)) return;
-    // If a batch is being written, its record of the key is remembered after it.
+    // If a batch is in flight, its record of the key will overwrite this entry afterwards.
     if (this.index.get(key) === undefined) this.index.set(key, record);
     if (this.#records.find(record) === NOWHERE) this.#records.add(record, this.index.size);
   }
 
   /**
-   * Whether memory knows that the record with this header is on disk. Always false for records
-   * that expire: a horizon may hide them, and the header does not tell. No batch may be in
-   * progress.
+   * Returns whether the record with this header is known to be on disk. It is always false for
+   * expiring records: the tombstone GC horizon may hide them, and a header lacks the expiry time.
+   * No batch may be in flight.
    */
   isOnDisk(key: Uint8Array, header: Uint8Array): boolean {
     invariant(this.#committing === undefined, DURING_BATCH);
@@ -226,8 +250,8 @@ export class KnownRecords {
   }
 
   /**
-   * Call this before the batch of `group` is written, in which `winners` have new records. Then
-   * call {@link remember} or {@link lost}.
+   * Call this before writing the batch of `group`, in which `winners` have new records. Afterwards
+   * call {@link finishCommit} or {@link onCommitFailed}.
    */
   willCommit(group: CommittingKeys, winners: readonly HeldKey[]): void {
     this.#committing = group;
@@ -236,7 +260,7 @@ export class KnownRecords {
     this.sortedKeys.willWrite(newKeys);
   }
 
-  /** The batch failed, and may be on disk or not. */
+  /** Invalidates the keys of a failed batch, which may or may not be on disk. */
   lost(winners: readonly HeldKey[]): void {
     this.snapshots?.letGoAll('a write to its disk failed');
     this.#committing = undefined;
@@ -244,7 +268,9 @@ export class KnownRecords {
     this.#anyMayHaveChanged();
   }
 
-  /** The new records are on disk. Call this before any answer, and before {@link remember}. */
+  /**
+   * Reports that the new records are on disk. Call this before responding and {@link finishCommit}.
+   */
   wrote(winners: readonly HeldKey[]): void {
     for (const held of winners) {
       const winner = held.winner as Uint8Array;
@@ -255,16 +281,18 @@ export class KnownRecords {
     this.changeBuffer?.wrote(winners);
   }
 
-  /** Remembers the records that the group has read or written. */
+  /** Caches the records that the group has read or written, and ends the commit. */
   remember(lookedUp: readonly HeldKey[], winners: readonly HeldKey[]): void {
     for (const { key, stored, storedBytes, winner } of lookedUp) {
       if (stored !== undefined && winner === undefined) this.index.set(key, stored, storedBytes);
     }
     for (const { key, keyHash, stored, storedBytes = stored?.length, winner } of winners) {
       const record = winner as Uint8Array;
-      // If the index does not have the earlier record, it was read.
+      // If the index lacks the previous record's size, that record was read, so `storedBytes` has
+      // it.
       this.#release(this.index.set(key, record) ?? (storedBytes ?? record.length) - record.length);
-      // A key that is read stays in memory.
+      // If the old record was cached, cache the new one, so that a frequently read key stays in
+      // memory.
       const keys = this.index.size;
       const isKept = stored !== undefined && this.#records.replace(stored, record, keys);
       if (!isKept && isReadByNextRound(key, record)) this.#records.add(record, keys);
@@ -274,24 +302,24 @@ export class KnownRecords {
     this.#committing = undefined;
   }
 
-  /** The record of the key, which had this header, has been deleted from the disk. */
+  /** Reports that the key's record, which had this header, has been deleted from the disk. */
   removed(key: Uint8Array, keyHash: number, header: Uint8Array): void {
     this.#release(this.index.remove(key) ?? header.length);
     this.sortedKeys.remove(key);
-    // A walk in progress may still bring the record. It skips keys that are left out.
+    // An index load in flight may still come across the record, but it skips unindexed keys.
     if (!this.storedKeys.complete) this.index.leaveOut(key);
     this.#changes.changed(keyHash);
     this.trees.replace(keyHash, header, undefined);
     this.open.stored(key, undefined);
   }
 
-  /** The record of the key on disk is damaged. */
+  /** Reports that the key's record on disk is corrupt. */
   foundCorrupt(key: Uint8Array, keyHash: number): void {
     this.forget(key, keyHash);
     this.corrupt.add(key, keyHash);
   }
 
-  /** The key has been repaired, and the digest of its segment computed again. */
+  /** Reports that the key has been repaired, and its Merkle tree segment has been recomputed. */
   repaired(key: Uint8Array, keyHash: number, record?: Uint8Array): void {
     this.changeBuffer?.repaired(key, keyHash, record);
     this.forget(key, keyHash);
@@ -311,7 +339,7 @@ export class KnownRecords {
     this.corrupt.clear();
   }
 
-  /** Empties the index, and starts a walk that fills it. No batch may be in progress. */
+  /** Empties the index, and starts reloading it in the background. No batch may be in flight. */
   walk(): void {
     invariant(this.#committing === undefined, DURING_BATCH);
     this.#changes.anyChanged();
@@ -319,14 +347,14 @@ export class KnownRecords {
     this.storedKeys.walk();
   }
 
-  /** As {@link walk}, but forgets everything, also the trees. No batch may be in progress. */
+  /** Like {@link reloadIndex}, but also discards and rebuilds the Merkle trees. */
   rebuild(): void {
     this.#anyMayHaveChanged();
     this.trees.clear();
     this.walk();
   }
 
-  /** Forgets the record, and keeps reads in progress from remembering an older one. */
+  /** Invalidates the key's cached state, and stops reads in flight from caching an older record. */
   forget(key: Uint8Array, keyHash: number): void {
     this.index.leaveOut(key);
     this.sortedKeys.add(key);
@@ -345,8 +373,9 @@ export class KnownRecords {
 }
 
 /**
- * A key that has had a round is likely to have another, whose prepare reads the whole record.
- * Intents and decisions are usually replaced without a prepare.
+ * Predicts whether a record is worth caching. A key that has had a Paxos round is likely to have
+ * another, whose prepare reads the whole record. Transaction intents and decisions are usually
+ * replaced without a prepare.
  */
 function isReadByNextRound(key: Uint8Array, record: Uint8Array): boolean {
   return !isPlainRecord(record) && !hasIntent(record) && !isDecisionKey(key);

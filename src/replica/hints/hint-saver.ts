@@ -1,13 +1,18 @@
+// Persists the hints that `Hints` (hints.ts) holds in memory for hinted handoff. A hint says that a
+// target node has missed a write to a key. A *mark* is such a key, encoded as a string.
+
 import type { StoreBatch } from '../../io/ports/store.js';
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
 import { hintKey, PRESENT } from '../store/layout.js';
 import { keyOfMark, type Mark, type HintedKeys } from './hinted-keys.js';
 
-/** Hints wait this long, so that more of them, and perhaps a write, share a batch. */
+/**
+ * Hints wait this long before being saved, so that more of them, and perhaps a write, share a
+ * batch.
+ */
 const BATCH_MS = 10;
 /**
- * The most hints in one batch. Writes share the batch, and each hint delays them by some
- * microseconds.
+ * The maximum hints per batch. Writes share the batch, and each hint delays them by microseconds.
  */
 const BATCH_MARKS = 256;
 const RETRY_MS = 1_000;
@@ -16,21 +21,21 @@ export interface HintSaverOptions {
   /** Adds to the next synced batch; see {@link GroupCommit.change}. */
   readonly change: (fill: (batch: StoreBatch) => void) => Promise<void>;
   readonly timers: Timers;
-  /** The hints for each target, and which of them are not on disk yet. */
+  /** The hints by target node id, including which of them are not on disk yet. */
   readonly targets: ReadonlyMap<string, HintedKeys>;
 }
 
-/** Writes changed hints to disk, many at once. Tries again if the disk fails. */
+/** Writes added and removed hints to disk in batches, and retries if the disk fails. */
 export class HintSaver {
   #cancelTimer: CancelTimer | undefined;
   #saving: Promise<void> | undefined;
-  /** The disk has failed. Nothing is written until the timer fires. */
+  /** Whether the last save failed. Nothing is then written until the retry timer fires. */
   #isFailing = false;
   #isStopping = false;
 
   constructor(private readonly options: HintSaverOptions) {}
 
-  /** Writes all changed hints, unless the disk fails. Later ones are not written. */
+  /** Flushes all changed hints, unless the disk fails. Later changes are not written. */
   async stop(): Promise<void> {
     this.#isStopping = true;
     this.#cancelTimer?.();
@@ -62,8 +67,7 @@ export class HintSaver {
       await this.#save(BATCH_MARKS);
       this.#isFailing = false;
     } catch {
-      // The group commit logs the failure. The hints are still noted as unsaved, and are tried
-      // again.
+      // The group commit logs the failure. The hints remain flagged as unsaved, and are retried.
       this.#isFailing = true;
     }
     this.#saving = undefined;
@@ -75,7 +79,7 @@ export class HintSaver {
     }
   }
 
-  /** Writes a batch, and further ones while at least `least` hints are unsaved. */
+  /** Writes one batch, and further ones while at least `minUnsaved` hints are unsaved. */
   async #save(least: number): Promise<void> {
     do await this.#saveBatch();
     while (this.#unsaved >= least);
@@ -101,8 +105,8 @@ export class HintSaver {
   }
 
   /**
-   * Puts or deletes each hint, as it is in memory when the batch is filled. So a later batch
-   * never restores an earlier state.
+   * Puts or deletes each hint according to its in-memory state at the time the batch is filled. A
+   * later batch therefore never restores an earlier state.
    */
   write(batch: StoreBatch, nodeId: string, marks: readonly Mark[]): void {
     const target = Buffer.from(nodeId, 'latin1');

@@ -1,6 +1,8 @@
+// The in-memory hinted handoff queue for one target node. `Hints` (hints.ts) has one per target.
+
 /**
- * A key as a string, with one character for each byte. It can be an element of a Set, and takes
- * half as much memory as a buffer.
+ * A hinted key as a string with one character per byte. Unlike a buffer, it is compared by value in
+ * a Set, and it takes half as much memory.
  */
 export type Mark = string;
 
@@ -9,20 +11,21 @@ export function keyOfMark(mark: Mark): Buffer {
 }
 
 /**
- * The keys that one target has missed, each once, in the order in which it missed them; and which
- * of them have changed since they were written to disk.
+ * The distinct keys whose writes one target has missed, oldest first. A key is waiting until
+ * {@link take} returns it, and in flight until {@link finish} or {@link requeue}. The class also
+ * tracks which hints were added or removed since they were last saved.
  */
 export class HintedKeys {
   readonly #waiting = new Set<Mark>();
   /**
-   * Keys that are being sent. True: the target has missed the key again since, so the copy that
-   * is being sent may be too old.
+   * The keys in flight. The value is true if the target has missed another write to the key since
+   * it was taken, so that the record being sent may be outdated.
    */
   readonly #sending = new Map<Mark, boolean>();
   readonly #unsaved = new Set<Mark>();
   /**
-   * This iterator stays where it is, and also finds keys that are added later. A new one for each
-   * key would have to skip all that were deleted.
+   * A long-lived iterator, which keeps its position and also sees keys that are added later. A new
+   * iterator for each key would have to skip all the deleted entries.
    */
   #next = this.#waiting.values();
 
@@ -30,7 +33,7 @@ export class HintedKeys {
     return this.#waiting.size + this.#sending.size;
   }
 
-  /** How many keys may differ from what is on disk. */
+  /** The number of hints whose state may differ from the disk. */
   get unsaved(): number {
     return this.#unsaved.size;
   }
@@ -39,7 +42,9 @@ export class HintedKeys {
     return this.#waiting.has(mark) || this.#sending.has(mark);
   }
 
-  /** The target has missed the key. Returns false if that was noted already. */
+  /**
+   * Records that the target has missed a write to the key. Returns false if a hint already exists.
+   */
   add(mark: Mark): boolean {
     if (this.#sending.has(mark)) {
       this.#sending.set(mark, true);
@@ -50,7 +55,7 @@ export class HintedKeys {
     return true;
   }
 
-  /** Takes the key that has waited longest, to be sent now. */
+  /** Returns the key that has waited longest, and marks it as in flight. */
   take(): Mark | undefined {
     let next = this.#next.next();
     if (next.done === true) {
@@ -64,8 +69,8 @@ export class HintedKeys {
   }
 
   /**
-   * The key has arrived or was given up. Returns false if the target has missed it again
-   * meanwhile, so that it stays.
+   * Removes a key that was delivered or abandoned. If the target has missed another write to it in
+   * the meantime, requeues it instead and returns false.
    */
   end(mark: Mark): boolean {
     if (this.#sending.get(mark) === true) {
@@ -75,11 +80,12 @@ export class HintedKeys {
     return this.#sending.delete(mark);
   }
 
-  /** The key did not arrive, and waits again. */
+  /** Puts a key that could not be delivered back in the queue. */
   giveBack(mark: Mark): void {
     if (this.#sending.delete(mark)) this.#waiting.add(mark);
   }
 
+  /** Removes all hints, and returns them. */
   clear(): Mark[] {
     const marks = [...this.#waiting, ...this.#sending.keys()];
     this.#waiting.clear();
@@ -87,7 +93,7 @@ export class HintedKeys {
     return marks;
   }
 
-  /** The key has changed, and must be written to disk or deleted from it. */
+  /** Records that the hint must be written to disk or deleted from it. */
   unsave(mark: Mark): void {
     this.#unsaved.add(mark);
   }

@@ -1,3 +1,7 @@
+// A replica's storage for hinted handoff: it records which keys other replicas (the *targets*) have
+// missed writes to. maintenance/hints takes the keys from here and delivers their current records.
+// A *mark* is a hinted key, encoded as a string.
+
 import { invariant } from '../../core/invariant.js';
 import { pagesOf, type Store } from '../../io/ports/store.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
@@ -12,9 +16,9 @@ const RETRY_MS = 1_000;
 const LOAD_TRIES = 10;
 
 export interface HintBounds {
-  /** The most keys that are noted for one target. */
+  /** The maximum number of hints for one target. */
   readonly marksPerTarget: number;
-  /** About the most memory that all hints take. */
+  /** The approximate memory limit for all hints. */
   readonly bytes: number;
 }
 
@@ -27,23 +31,21 @@ const DEFAULT_HINT_BOUNDS: HintBounds = {
 const MARK_BYTES = 64;
 
 export interface HintsOptions extends Omit<HintSaverOptions, 'targets'>, Pick<SystemPorts, 'log'> {
-  /** The hints of earlier runs are read from it once. */
+  /** The store from which the hints of earlier runs are loaded at startup. */
   readonly store: Store;
   readonly bounds?: HintBounds;
 }
 
 /**
- * Which keys other replicas (the targets) have missed.
- *
- * A hint is the key alone, without the value. So hints take room for each key that was missed,
- * not for each write. They are kept in memory, and written to disk a moment later. When the
- * replica starts, it loads those on disk in the background, and delivers none before all are
- * loaded. If the disk fails, it tries again; no caller sees an error of that.
+ * A hint holds only the key and not the value, so hints take space per missed key rather than per
+ * missed write. They are kept in memory, and saved to disk shortly afterwards. At startup, saved
+ * hints are loaded in the background, and none is delivered until all are loaded. Disk failures are
+ * retried, and are not reported to callers.
  */
 export class Hints {
   readonly #bounds: HintBounds;
   readonly #targets = new Map<string, HintedKeys>();
-  /** Targets for which it has been logged that some of their hints are lost. */
+  /** The targets for which a warning about dropped hints has already been logged. */
   readonly #overflowing = new Set<string>();
   readonly #saver: HintSaver;
   #bytes = 0;
@@ -54,26 +56,26 @@ export class Hints {
   #cancelLoad: CancelTimer | undefined;
   #isStopping = false;
 
-  /** The store has the hints of earlier runs. Nothing else may change them. */
+  /** Starts loading the hints of earlier runs. No other code may change them in the store. */
   constructor(private readonly options: HintsOptions) {
     this.#saver = new HintSaver({ ...options, targets: this.#targets });
     this.#bounds = options.bounds ?? DEFAULT_HINT_BOUNDS;
     this.#loading = this.#load(1);
   }
 
-  /** How many keys all targets have missed together. */
+  /** The total number of pending hints. */
   get hinted(): number {
     let hinted = 0;
     for (const keys of this.#targets.values()) hinted += keys.size;
     return hinted;
   }
 
-  /** How many keys this target has missed. */
+  /** Returns the number of pending hints for this target. */
   hintedTo(nodeId: string): number {
     return this.#targets.get(nodeId)?.size ?? 0;
   }
 
-  /** The nodes that have missed a key. */
+  /** Returns the ids of the nodes that have pending hints. */
   targets(): string[] {
     return [...this.#targets].filter(([, keys]) => keys.size > 0).map(([nodeId]) => nodeId);
   }
@@ -84,7 +86,7 @@ export class Hints {
       hinted: this.targets().map((nodeId) => ({ nodeId, keys: this.#of(nodeId).size })),
       /** Hints removed because the target has the key now. */
       delivered: this.#delivered,
-      /** Too many, or of a record that cannot be read. Anti-entropy finds these keys. */
+      /** Hints dropped for lack of space, or as undeliverable. Anti-entropy repairs these keys. */
       dropped: this.#dropped,
     };
   }
@@ -94,8 +96,8 @@ export class Hints {
   }
 
   /**
-   * The target has missed the key. The hint is on disk within moments. If the node crashes
-   * before, anti-entropy finds the key.
+   * Records that the target has missed a write to the key. The hint is saved shortly afterwards. If
+   * the node crashes first, anti-entropy repairs the key.
    */
   mark(nodeId: string, key: Uint8Array): void {
     const mark = latin1Of(key);
@@ -103,8 +105,8 @@ export class Hints {
   }
 
   /**
-   * As {@link mark}, for many keys. Resolves when the hints are synced. Rejects with a KvError
-   * when that is uncertain.
+   * Like {@link mark}, for many keys. Resolves when the hints are synced, and rejects with a
+   * KvError if they may not be.
    */
   async markDurably(nodeId: string, keys: readonly Uint8Array[]): Promise<void> {
     const marks = keys.map(latin1Of);
@@ -118,24 +120,24 @@ export class Hints {
   }
 
   /**
-   * A key to send to the target now; undefined if there is none. The caller must then call
-   * {@link confirm}, {@link drop} or {@link giveBack}.
+   * Returns the next key to send to the target, or undefined if there is none. The caller must then
+   * call {@link confirm}, {@link drop} or {@link requeue}.
    */
   take(nodeId: string): Mark | undefined {
     return this.#isLoaded ? this.#targets.get(nodeId)?.take() : undefined;
   }
 
-  /** The target has the key. */
+  /** Removes a hint that has been delivered. */
   confirm(nodeId: string, mark: Mark): void {
     if (this.#end(nodeId, mark)) this.#delivered++;
   }
 
-  /** The key can never be delivered. */
+  /** Removes a hint that can never be delivered. */
   drop(nodeId: string, mark: Mark): void {
     if (this.#end(nodeId, mark)) this.#dropped++;
   }
 
-  /** The key was not delivered, and is to be sent again. */
+  /** Puts a hint whose delivery failed back in the queue. */
   giveBack(nodeId: string, mark: Mark): void {
     this.#targets.get(nodeId)?.giveBack(mark);
   }
@@ -150,9 +152,7 @@ export class Hints {
     }
   }
 
-  /**
-   * Writes all hints that are not on disk yet, unless the disk fails. Later ones are not written.
-   */
+  /** Flushes all unsaved hints, unless the disk fails. Later hints are not written. */
   async stop(): Promise<void> {
     this.#isStopping = true;
     this.#cancelLoad?.();
@@ -169,7 +169,9 @@ export class Hints {
     return keys;
   }
 
-  /** Returns true if the target did not have this hint yet. */
+  /**
+   * Adds a hint in memory. Returns false if it already exists, or was dropped for lack of space.
+   */
   #add(nodeId: string, mark: Mark): boolean {
     const keys = this.#of(nodeId);
     const isFull =
@@ -193,7 +195,9 @@ export class Hints {
     );
   }
 
-  /** Returns false if the target has missed the key again meanwhile, so that the hint stays. */
+  /**
+   * Removes a hint in flight. Returns false, and keeps it, if the target has missed the key again.
+   */
   #end(nodeId: string, mark: Mark): boolean {
     const keys = this.#targets.get(nodeId);
     if (keys?.end(mark) !== true) return false;
@@ -226,8 +230,8 @@ export class Hints {
   }
 
   /**
-   * May run again after a failure: hints that are loaded already do not change. None can be
-   * removed meanwhile, because none is delivered before all are loaded.
+   * Loads the saved hints. It is safe to rerun after a failure: loading a hint twice changes
+   * nothing, and none can have been removed, because delivery starts only after loading.
    */
   async #loadAll(): Promise<void> {
     const cursor = this.options.store.cursor({ ...ALL_HINTS, values: false });
@@ -239,11 +243,11 @@ export class Hints {
 
   #loadOne(storeKey: Uint8Array): void {
     const parts = partsOfHint(storeKey);
-    // No release writes such a key, so nothing is lost.
+    // No release writes such a malformed key, so skipping it loses nothing.
     if (parts === undefined) return;
     const nodeId = latin1Of(parts.target);
     const mark = latin1Of(parts.userKey);
-    // There are more hints on disk than the present bounds allow. Delete this one.
+    // If the disk has more hints than the current limits allow, delete this one.
     if (!this.#add(nodeId, mark) && !this.#of(nodeId).has(mark)) this.#unsave(nodeId, mark);
   }
 }

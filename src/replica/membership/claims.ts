@@ -1,3 +1,7 @@
+// Guards against two processes that use the same node id. When a process introduces itself as a
+// member (a *claim*), this node checks the claim here before it trusts the process. An
+// *incarnation* is an id that a node changes whenever it loses data.
+
 import { hexOf } from '../../core/bytes.js';
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
 import type { Clock } from '../../io/ports/clock.js';
@@ -7,14 +11,16 @@ import { refused } from '../failure.js';
 import { hasLost, type PeerMemory } from './peer-memory.js';
 import type { Recognition } from './recognition.js';
 
-/** How long an introduction waits for an answer from the known address of the member. */
+/** How long a claim waits for a ping response from the member's known address. */
 const ANSWER_MS = 1_000;
-/** After a restart of a member, the connection to it is open again within this time. */
+/** After a member restarts, the connection to it is reestablished within this time. */
 const RECONNECT_MS = 2_500;
-/** A process that is refused for its old folder asks again within this time, as long as it runs. */
+/**
+ * A process that was rejected for its outdated folder retries within this time, as long as it runs.
+ */
 const ASKS_AGAIN_MS = 5_000;
 
-/** A process that runs on an old folder of a member, at another address. */
+/** A process that runs at another address on an outdated copy of a member's data folder. */
 export interface RefusedCopy {
   readonly nodeId: string;
   readonly address: string;
@@ -22,44 +28,45 @@ export interface RefusedCopy {
 
 export interface ClaimPorts {
   readonly selfId: string;
-  /** The connection to the member of that name, at its known address. */
+  /** Returns the connection to that member's known address, usable without a handshake. */
   readonly rawPeerOf: (nodeId: string) => Peer | undefined;
   readonly addressOf: (nodeId: string) => string;
   /**
-   * The own folder was empty, and the node has not served yet. So it knows other members by their
-   * addresses only.
+   * Returns whether this node started with an empty folder and has not served yet. It then knows
+   * other members only by their addresses.
    */
   readonly isNew: () => boolean;
   readonly recognition: Recognition;
   readonly memory: PeerMemory;
   readonly clock: Clock;
-  /** Called when a copy is refused that was not refused a moment ago. */
+  /** Called when a copy is rejected, unless a copy of that member was rejected recently. */
   readonly onCopy: (copy: RefusedCopy) => void;
 }
 
 /**
- * Decides whether a process that claims to be a member is believed.
+ * A member may legitimately move to another address, or lose its disk. But a second process may
+ * also have its name by mistake, through a copied unit file or data folder. If other nodes accepted
+ * that process, they would conclude that the real member has lost its data. A claim is therefore
+ * accepted only if no other process responds under that name at the known address.
  *
- * A member may move to another address, and may lose its disk. But a second process may have its
- * name by mistake, through a copied unit file or a copied folder. If other nodes believed it,
- * they would take the real member for one that has lost its data. So a claim is believed only if
- * no other process answers under that name at the known address.
- *
- * The member may also be down for a moment. A folder that lacks commits which the member has made
- * is a copy, or that of a machine that was replaced. So it is believed only at the known address.
+ * That is not enough while the member is briefly down. A folder that lacks commits which the member
+ * has made is a copy, or comes from a machine that was replaced. Its process is therefore accepted
+ * only at the known address.
  */
 export class Claims {
   readonly #startedMs: number;
-  /** By member: the process that claims to be it without having its folder, and since when. */
+  /**
+   * For each member, the process that claims to be it without having its folder, and since when.
+   */
   readonly #newcomers = new Map<string, { readonly start: string; readonly sinceMs: number }>();
-  /** By member: the last copy that was refused, and when. */
+  /** For each member, the last copy that was rejected, and when. */
   readonly #copies = new Map<string, { readonly address: string; readonly atMs: number }>();
 
   constructor(private readonly ports: ClaimPorts) {
     this.#startedMs = ports.clock.monotonicMs();
   }
 
-  /** The refused copies that still run. */
+  /** The rejected copies that are still running. */
   get copies(): RefusedCopy[] {
     const sinceMs = this.ports.clock.monotonicMs() - ASKS_AGAIN_MS;
     return [...this.#copies]
@@ -68,8 +75,9 @@ export class Claims {
   }
 
   /**
-   * Why the claim is refused; undefined if it is believed. LOCKED: another process serves under
-   * that name. STALE: the member has gone on since the folder of this process was in use.
+   * Returns undefined if the claim is accepted, or else a rejection. LOCKED means that another
+   * process serves under that name. STALE means that the member has made commits which this
+   * process's folder lacks.
    */
   async check(claim: Introduction): Promise<ReplicaFailure | undefined> {
     const { recognition, selfId, isNew, addressOf } = this.ports;
@@ -91,7 +99,7 @@ export class Claims {
     if (isNew()) return this.#notMet(nodeId);
     if (this.#isSuperseded(known, claim)) return undefined;
     const clash = `${nodeId} serves at ${addressOf(nodeId)} already`;
-    // Releases that name no address keep from serving only after LOCKED.
+    // Older releases, which send no address, refrain from serving only if they get LOCKED.
     return claim.address !== undefined && this.#hasOldFolder(claim)
       ? this.#refuseCopy(claim, clash)
       : refused('LOCKED', clash);
@@ -115,16 +123,17 @@ export class Claims {
     const { rawPeerOf, selfId, clock } = this.ports;
     const raw = rawPeerOf(nodeId);
     if (raw?.connected !== true) return undefined;
-    // Ask at this moment: a process that answers now is another one than the one that makes the
-    // claim.
+    // Ping now rather than rely on earlier contact: only a current response shows whether another
+    // process than the claimant is running.
     const answer = await raw.ping({ from: selfId, rumours: [] }, clock.monotonicMs() + ANSWER_MS);
     return answer.kind === 'pong' ? answer : undefined;
   }
 
   /**
-   * Whether the member is gone. Nobody answers under its name, but it may just have restarted,
-   * with no connection yet. A newcomer that is believed then would receive the member's data and
-   * take its place. So a process without the member's folder must repeat its claim for a while.
+   * Returns whether the member at the known address can be considered gone. It does not respond,
+   * but it may just have restarted and not reconnected yet. A newcomer that was accepted then would
+   * receive the member's data and take its place. A process without the member's folder must
+   * therefore keep repeating its claim for RECONNECT_MS.
    */
   #isGone({ nodeId, incarnation, start = hexOf(incarnation) }: Introduction): boolean {
     const { clock, memory } = this.ports;
@@ -139,7 +148,10 @@ export class Claims {
     return false;
   }
 
-  /** The claim comes from the node that is remembered, and the process that answers came later. */
+  /**
+   * Returns whether the claimant has the member's remembered incarnation while the process at the
+   * known address does not, which makes that process the newcomer.
+   */
   #isSuperseded(known: PingAnswer, { nodeId, incarnation }: Introduction): boolean {
     const remembered = this.ports.memory.of(nodeId)?.incarnation;
     return (

@@ -1,3 +1,7 @@
+// Stores the random id that distinguishes this node's cluster from others, and acts as a Paxos
+// acceptor while the members agree on that id. An *incarnation* is an id that a node changes
+// whenever it loses data, which may include its earlier votes.
+
 import { hexOf } from '../../core/bytes.js';
 import {
   joinVotes,
@@ -13,36 +17,45 @@ import { failureOf, refused } from '../failure.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { CLUSTER_KEY, sealJson } from '../store/meta.js';
 
-/** Bounds the stored incarnations. A folder gets fewer than this while an upgrade lasts. */
+/** The maximum number of stored incarnations. A folder goes through fewer during an upgrade. */
 const MOST_INCARNATIONS = 32;
 const MAY_HAVE_VOTED = refused(
   'UNAVAILABLE',
   'it does not know yet whether it has voted on the identity of the cluster before',
 );
 
-/** What the data folder says of the cluster. Incarnations are in hexadecimal. */
+/** The cluster identity state, as stored in the data folder. Incarnations are in hexadecimal. */
 export interface StoredIdentity {
   /** The identity of the cluster; empty while it is not known. */
   readonly identity: string;
   readonly votes: IdentityVotes;
-  /** The incarnation in which the node has cast these votes. Another one may have lost votes. */
+  /** The incarnation in which the node cast `votes`. In any other one, it may have lost votes. */
   readonly votesOf: string;
-  /** False if the node may have cast other votes from a folder that it has lost. */
+  /**
+   * Whether `votes` is complete. False if the node may have voted from a folder that it has lost.
+   */
   readonly votesAreAll: boolean;
   /**
-   * All incarnations of the folder, as long as the identity is not known. Nodes of one cluster
-   * recognize each other by them.
+   * All incarnations that the folder has had, kept only while the identity is unknown. Until then,
+   * nodes of one cluster recognize each other by them.
    */
   readonly incarnations: readonly string[];
 }
 
 /**
- * What the start of the node has found out about its folder. `trusted`: the operator vouches that
- * nothing has been lost.
+ * What startup has found out about the data folder:
+ *
+ * - `new`: it was empty.
+ * - `whole`: it appears intact.
+ * - `forgot`: it has lost data.
+ * - `trusted`: the operator has confirmed that nothing was lost.
  */
 export type FolderPast = 'new' | 'whole' | 'forgot' | 'trusted';
 
-/** The entry for a new start. `before` and `found` are the entry and the incarnation on disk. */
+/**
+ * Builds the entry to store at startup. `current` is the incarnation in which the node starts.
+ * `before` and `found` are the entry and the incarnation that were on disk.
+ */
 export function identityAtStart(
   before: StoredIdentity | undefined,
   past: FolderPast,
@@ -55,21 +68,20 @@ export function identityAtStart(
   const rest = { identity, votes, incarnations: all.slice(-MOST_INCARNATIONS) };
   if (past === 'trusted') return { ...rest, votesOf: incarnation, votesAreAll: true };
   if (past === 'forgot') return { ...rest, votesOf: '', votesAreAll: false };
-  // There is no entry: an earlier release, which never votes, has used this folder, and may have
+  // If there is no entry, the folder was used by an earlier release, which never votes but may have
   // lost data.
   const { votesOf = incarnation, votesAreAll = past === 'whole' } = before ?? {};
   return { ...rest, votesOf, votesAreAll };
 }
 
 /**
- * Which cluster the folder belongs to.
- *
- * Two clusters may have the same names and node ids, and their nodes must not work together. So
- * each cluster has an identity of 32 hexadecimal characters, drawn at random at its first start,
- * and chosen by a majority of its members (maintenance/bootstrap/identity-agreement.ts).
+ * Two clusters may have the same name and node ids, but their nodes must not work together. Each
+ * cluster therefore has an identity of 32 hexadecimal characters. It is generated randomly at the
+ * cluster's first start, and chosen by a majority of the members
+ * (maintenance/bootstrap/identity-agreement.ts).
  */
 export class ClusterIdentity {
-  /** Called once, when it has become known. */
+  /** Called once, when the identity becomes known. */
   onKnown: () => void = () => {};
   #stored: StoredIdentity;
   #dirty = false;
@@ -83,7 +95,7 @@ export class ClusterIdentity {
     replica.answer('vote-identity', (ballot) => this.vote(ballot));
   }
 
-  /** Empty while it is not known. */
+  /** The cluster's identity, or an empty string while it is unknown. */
   get known(): string {
     return this.#stored.identity;
   }
@@ -97,13 +109,13 @@ export class ClusterIdentity {
     return this.#stored.votesOf !== hexOf(this.replica.incarnation);
   }
 
-  /** All known incarnations of the folder, the present one included. */
+  /** All known incarnations of the folder, including the current one. */
   get incarnations(): readonly Uint8Array[] {
     const earlier = this.#stored.incarnations.map((hex) => Buffer.from(hex, 'hex'));
     return [...earlier, this.replica.incarnation];
   }
 
-  /** Notes the agreed identity. It is on disk at the latest after the next {@link persist}. */
+  /** Records the agreed identity. It is durable at the latest after the next {@link persist}. */
   learn(identity: string): void {
     if (this.known !== '') return;
     this.#change({ ...this.#stored, identity, incarnations: [] });
@@ -111,6 +123,10 @@ export class ClusterIdentity {
     this.onKnown();
   }
 
+  /**
+   * Handles a vote request: a prepare if `identity` is empty, and otherwise an accept. An empty
+   * `ballot` only queries the votes.
+   */
   async vote(asked: IdentityBallot): Promise<RpcReply<'vote-identity'> | ReplicaFailure> {
     const { ballot, identity } = asked;
     const before = this.#stored.votes;
@@ -126,8 +142,8 @@ export class ClusterIdentity {
   }
 
   /**
-   * Other members have recorded the present incarnation, and then sent the votes that they know
-   * of. From now on this node votes, too.
+   * Adopts the votes that other members reported after they had recorded this node's current
+   * incarnation. From then on, this node may vote too.
    */
   takeOver(told: readonly IdentityVotes[]): void {
     const { promised, accepted, identity } = joinVotes(this.#stored.votes, told);

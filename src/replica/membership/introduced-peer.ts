@@ -1,3 +1,7 @@
+// Wraps the connection to another member, and rejects calls until the two nodes have completed a
+// handshake (an *introduction*). An *incarnation* is an id that a node changes whenever it loses
+// data. A *commit counter* numbers the batches that a node has written to its disk.
+
 import { KvError } from '../../core/errors.js';
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
 import { backoffMs, type Backoff } from '../../core/load/backoff.js';
@@ -29,17 +33,23 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 const TIMEOUT_MS = 2_000;
 const PAUSE: Backoff = { baseMs: 50, maxMs: 1_000 };
-/** The pause until a node of another cluster is asked again, in case an operator has mended it. */
+/**
+ * The pause before retrying a node of another cluster, in case an operator has fixed the mistake.
+ */
 const FOREIGN_PAUSE_MS = 5_000;
 
-/** Whether a refusal lasts until an operator acts. All other failures may be over soon. */
+/**
+ * Returns whether a rejection lasts until an operator acts. All other failures may be transient.
+ */
 export function needsOperator(refusal: ReplicaFailure): boolean {
   return (
     refusal.code === 'WRONG_CLUSTER' || refusal.code === 'INCOMPATIBLE' || isNameClash(refusal)
   );
 }
 
-/** Whether the refusal says that another process is the member that this one claims to be. */
+/**
+ * Returns whether the rejection says that another process is the member that this one claims to be.
+ */
 export function isNameClash({ code }: ReplicaFailure): boolean {
   return code === 'LOCKED' || code === 'STALE';
 }
@@ -49,62 +59,62 @@ export interface IntroductionPorts extends Pick<SystemPorts, 'clock' | 'timers'>
   /** Opens the connection to that node. */
   readonly connect: (events: PeerEvents) => Peer;
   readonly memory: PeerMemory;
-  /** What this node tells the other now: its own state, and what it remembers of the other. */
+  /** Builds this node's introduction: its own state, and what it remembers of the peer. */
   readonly introduction: () => Introduction;
+  /** Determines whether the peer belongs to this cluster. */
   readonly classify: (other: PeerIdentity) => Belonging;
-  /** Compares the features of the two. Returns a refusal if one is too old for the other. */
+  /** Compares the two nodes' features. Returns a rejection if either is too old for the other. */
   readonly checkFeatures: (reply: IntroductionReply) => ReplicaFailure | undefined;
-  /** Called at each new connection, and again when the other turns out to be of this cluster. */
+  /** Called on each new connection, and again when the peer turns out to belong to this cluster. */
   readonly onReachable: () => void;
   /**
-   * One of the two refuses the other, because it belongs to another cluster, runs too old a
+   * Called when either node rejects the other because it belongs to another cluster, runs too old a
    * release, or is a second process under the same name.
    */
   readonly onRefused: (refusal: ReplicaFailure) => void;
-  /** The other has answered the introduction, whether it serves or not. */
+  /** Called when the peer has responded to an introduction, whether or not it is serving. */
   readonly onMet: (reply: IntroductionReply) => void;
-  /** Called once for each connection when the other has been introduced and serves. */
+  /** Called once per connection, when the handshake is complete and the peer is serving. */
   readonly onIntroduced: () => void;
 }
 
 /**
- * A connection to another member, usable only after an introduction.
- *
- * A node that has lost its data may not know it, but other nodes remember how far it had come. If
- * it answered requests before it heard of that, a coordinator could count answers from before and
- * after the data loss. So both nodes first tell each other who they are and what they remember of
- * each other. Requests are sent only if both belong to the same cluster and neither has lost
- * data.
+ * A node that has lost its data may not know it, but other nodes remember how far it had
+ * progressed. If it served requests before learning that, a coordinator could combine responses
+ * from before and after the loss in one quorum. Both nodes therefore first exchange who they are
+ * and what they remember of each other. Requests are sent only if both belong to the same cluster
+ * and neither has lost data. The introduction is retried until then, and repeated after each
+ * reconnect or change of the peer's incarnation.
  */
 export class IntroducedPeer extends ForwardingPeer {
   readonly nodeId: string;
   protected readonly inner: Peer;
   #closed = false;
-  /** The incarnation in which the other serves; undefined while it is not introduced. */
+  /** The incarnation in which the peer is serving. Undefined until the handshake is complete. */
   #incarnation: Uint8Array | undefined;
   /**
-   * Whether the other has turned out, on this connection, to belong to this cluster. Only then is
-   * it believed what it says of other nodes.
+   * Whether the peer has proved, on this connection, to belong to this cluster. Only then are its
+   * reports about other nodes trusted.
    */
   #recognized = false;
   #refusal: ReplicaFailure | undefined;
-  /** Whether the other has said in its last introduction that it is being rebuilt. */
+  /** Whether the peer said in its last response to an introduction that it is being rebuilt. */
   #isRebuilding = false;
-  /** The cluster identity that the other named when it connected. */
+  /** The cluster identity that the peer sent when it connected. */
   #clusterIdentity = '';
-  /** The incarnations that the other named last: its own and those of others. */
+  /** The incarnations that the peer sent last: its own, and those it knows of other nodes. */
   #incarnations: Incarnations | undefined;
   /**
-   * The last commit counter of the other. It is remembered only when the next one comes: it may
-   * belong to the greeting of a new connection, and it must not replace the earlier one, by which
-   * the other finds out that it has lost data.
+   * The peer's latest commit counter. It is copied to `PeerMemory` only when the next one arrives,
+   * because it may come from the greeting of a new connection. It must not then overwrite the
+   * earlier counter, from which the peer finds out that it has lost data.
    */
   #counter: number | undefined;
-  /** Grows with each connection and each new incarnation, which void earlier introductions. */
+  /** Incremented by each new connection or incarnation, which invalidates earlier introductions. */
   #attempts = 0;
-  /** Ends the pause before the next attempt at once; undefined while there is no pause. */
+  /** Cuts the pause before the next attempt short. Undefined unless a pause is in progress. */
   #retryNow: (() => void) | undefined;
-  /** The commit counter that the other named when it introduced itself last. */
+  /** The commit counter in the peer's last introduction, or -1 if it has sent none. */
   #heardAt = -1;
 
   constructor(private readonly ports: IntroductionPorts) {
@@ -121,7 +131,7 @@ export class IntroducedPeer extends ForwardingPeer {
     });
   }
 
-  /** The connection without the check of introductions, for requests not about stored data. */
+  /** The connection without the handshake check, for requests that are not about stored data. */
   get raw(): Peer {
     return this.inner;
   }
@@ -135,7 +145,7 @@ export class IntroducedPeer extends ForwardingPeer {
     return this.#recognized && this.inner.connected;
   }
 
-  /** Why the two do not work together although they are connected, if a reason is known. */
+  /** The reason, if known, why the two nodes do not work together although they are connected. */
   get refusal(): ReplicaFailure | undefined {
     return this.inner.connected ? this.#refusal : undefined;
   }
@@ -144,6 +154,7 @@ export class IntroducedPeer extends ForwardingPeer {
     return this.#counter;
   }
 
+  /** The failure that calls get while the connection is open but the handshake is incomplete. */
   get unavailable(): ReplicaFailure | undefined {
     return this.inner.connected && !this.connected ? this.#unusable() : undefined;
   }
@@ -179,32 +190,34 @@ export class IntroducedPeer extends ForwardingPeer {
     return this.inner.ask(kind, request, deadlineMs);
   }
 
-  /** The other has introduced itself. If it has changed since, it is asked again at once. */
+  /** Handles the peer's own introduction. If its state has changed, retries this node's at once. */
   heard({ commitCounter }: Introduction): void {
-    // The other took another process for this node, and has now found this one.
+    // The peer had mistaken another process for this node, and has now reached this one.
     if (this.refusal?.code === 'LOCKED') return this.#startIntroducing();
     if (commitCounter === this.#heardAt) return;
     this.#heardAt = commitCounter;
     this.#retryNow?.();
   }
 
-  /** The own node has changed. The other is told now, not at the next attempt. */
+  /**
+   * Sends an introduction now rather than at the next retry, because this node's state has changed.
+   */
   announce(): void {
     if (this.#retryNow !== undefined) this.#retryNow();
     else if (this.#incarnation !== undefined && this.inner.connected) void this.#introduce();
   }
 
   /**
-   * This node has heard of a later incarnation of the other than the one in which it serves. So
+   * Handles news of a later incarnation of the peer than the one in which it is serving. That means
    * its folder is an old copy, and it has not yet met the nodes that recorded the later
-   * incarnation. Its answers no longer count, and it is told.
+   * incarnation. Its responses stop counting, and a new introduction informs it.
    */
   onLaterIncarnation(): void {
     if (this.#incarnation !== undefined && this.#isSuperseded(this.#incarnation))
       this.#startIntroducing();
   }
 
-  /** Ends the introductions. The connection is closed by its owner. */
+  /** Stops sending introductions. The connection itself is closed by its owner. */
   close(): void {
     this.#learnCounter();
     this.#closed = true;
@@ -212,8 +225,9 @@ export class IntroducedPeer extends ForwardingPeer {
   }
 
   /**
-   * A frame names the incarnation of its sender. That is not yet remembered: the sender may not
-   * serve in it, and only what is remembered of earlier ones tells it that it has lost data.
+   * Handles the incarnations that a frame carries. The sender's own is not recorded yet: the sender
+   * may not be serving in it, and it can detect a data loss only from what this node remembers of
+   * its earlier ones.
    */
   #onIncarnations(incarnations: Incarnations): void {
     const { incarnation, known } = incarnations;
@@ -263,8 +277,8 @@ export class IntroducedPeer extends ForwardingPeer {
         this.ports.onIntroduced();
         return;
       }
-      // Another process serves under this node's name. If this one went on, it would take the
-      // other's place at the other's next restart.
+      // Another process serves under this node's name. If this one kept retrying, it would take
+      // that process's place at its next restart.
       if (this.#refusal?.code === 'LOCKED') return;
       const isForeign = this.#refusal?.code === 'WRONG_CLUSTER';
       await this.#pause(isForeign ? FOREIGN_PAUSE_MS : backoffMs(PAUSE, retry, 1));
@@ -272,20 +286,20 @@ export class IntroducedPeer extends ForwardingPeer {
   }
 
   /**
-   * Introduces the two. Returns the incarnation of the other if it serves and has everything that
-   * is remembered of it here.
+   * Performs one introduction. Returns the peer's incarnation if the peer is serving and has all
+   * the commits that this node remembers of it.
    */
   async #introduce(): Promise<Uint8Array | undefined> {
     const { clock, memory, introduction, onMet } = this.ports;
     const said = introduction();
     const attempts = this.#attempts;
-    // A node of another cluster with an earlier release would conclude from an introduction that
-    // it has lost data.
+    // Send nothing to a node of another cluster. If it runs an earlier release, it would conclude
+    // from an introduction that it has lost data.
     if (this.#isOfOtherCluster(said.nodeId)) return this.refuse(this.#wrongCluster());
     const reply = await this.inner.ask('introduce', said, clock.monotonicMs() + TIMEOUT_MS);
     if (this.#closed || attempts !== this.#attempts) return undefined;
     if (isReplicaFailure(reply)) {
-      // Commits since the introduction was sent may be all that made the folder look old.
+      // STALE may only be due to commits that this node has made since it sent the introduction.
       return reply.code === 'STALE' && isAhead(introduction(), said)
         ? undefined
         : this.refuse(reply);
@@ -300,15 +314,15 @@ export class IntroducedPeer extends ForwardingPeer {
     this.#isRebuilding = reply.state === 'refilling';
     onMet(reply);
     if (belonging !== 'member' || reply.state !== 'serving') return undefined;
-    // The peer lacks what this node remembers of it, was told so, and still claims to serve. Do not
-    // rely on it.
+    // The peer lacks commits that this node remembers, was told so, and still claims to be serving.
+    // Do not rely on it.
     if (said.remembers !== undefined && isAhead(said.remembers, reply)) return undefined;
     memory.learn(this.nodeId, incarnation, reply.commitCounter);
     // Another node may have reported a later incarnation meanwhile.
     return this.#isSuperseded(incarnation) ? undefined : incarnation;
   }
 
-  /** The answer to a request that is not sent, because the other is not introduced. */
+  /** Builds the response to a request that is not sent because the handshake is incomplete. */
   #unusable(): ReplicaFailure {
     const doing = this.#isRebuilding ? 'it is being rebuilt' : 'not known to serve yet';
     const state = this.inner.connected ? doing : 'not connected';
@@ -319,7 +333,7 @@ export class IntroducedPeer extends ForwardingPeer {
     return this.ports.classify({ nodeId: this.nodeId, ...identity });
   }
 
-  /** Whether what the other said when it connected shows that it belongs to another cluster. */
+  /** Returns whether the peer's greeting shows that it belongs to another cluster. */
   #isOfOtherCluster(selfId: string): boolean {
     if (this.#incarnations === undefined || this.#recognized) return false;
     const { incarnation, known } = this.#incarnations;
@@ -339,16 +353,17 @@ export class IntroducedPeer extends ForwardingPeer {
     this.ports.onReachable();
   }
 
-  /** Notes why the two cannot work together. If that lasts, no more requests are sent. */
+  /** Records why the nodes cannot work together. A permanent reason also stops further requests. */
   refuse(failure: ReplicaFailure): undefined {
-    // After a lost announcement the two still work together, and nothing would clear the note.
+    // If only an announcement failed, the nodes still work together, and nothing would ever clear
+    // the recorded reason.
     if (this.#incarnation !== undefined && !needsOperator(failure)) return undefined;
     const isNews = this.#refusal?.message !== failure.message;
     this.#refusal = failure;
     if (!needsOperator(failure)) return undefined;
     this.#recognized = false;
     if (isNews) this.ports.onRefused(failure);
-    // The peer was introduced before the refusal was known, so introduce it anew.
+    // The handshake completed before the rejection was known, so repeat it.
     if (this.#incarnation !== undefined) this.#startIntroducing();
     return undefined;
   }

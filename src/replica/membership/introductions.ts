@@ -1,3 +1,8 @@
+// Builds and responds to *introductions*: the handshake in which two nodes exchange who they are
+// and what they remember of each other, so that a node finds out if it has lost data. A node that
+// has lost data takes a new *incarnation* id, and has the others record it. introduced-peer.ts
+// drives the sending side.
+
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
 import { DONE, type RpcReply, type RpcRequest, type Done } from '../../io/messages/peer-rpcs.js';
 import type { Incarnations, ReplicaFailure } from '../../io/messages/peer.js';
@@ -11,18 +16,18 @@ import type { ServingState } from '../serving-state.js';
 import type { ListStore } from './list-store.js';
 import type { NodeFeatures } from './node-features.js';
 
-/** The parts of the own replica that others are told of. */
+/** The components of the local replica whose state an introduction reports. */
 export interface IntroducedReplica extends RpcServer {
   readonly servingState: ServingState;
   readonly memory: PeerMemory;
   readonly clusterIdentity: ClusterIdentity;
   readonly features: NodeFeatures;
   readonly list: ListStore;
-  /** Drawn at random at the start of this process. */
+  /** A random id that identifies this process. */
   readonly writer: string;
 }
 
-/** Before nodes work together, they say who they are, and what they remember of each other. */
+/** Handles the `introduce` and `record-incarnation` RPCs. */
 export class Introductions {
   #incarnations: Incarnations | undefined;
 
@@ -34,7 +39,9 @@ export class Introductions {
     replica.answer('record-incarnation', (request) => this.recordIncarnation(request));
   }
 
-  /** The incarnations that go with every answer. The same object until one of them changes. */
+  /**
+   * The incarnations sent with every response. This is the same object until one of them changes.
+   */
   get incarnations(): Incarnations {
     const { incarnation } = this.replica.servingState;
     const { known } = this.replica.memory;
@@ -44,15 +51,16 @@ export class Introductions {
     return this.#incarnations;
   }
 
-  /** The introduction that this node sends to `nodeId`. */
+  /** Builds the introduction that this node sends to `nodeId`. */
   introduction(nodeId: string, selfId: string): RpcRequest<'introduce'> {
     const { writer: start, servingState } = this.replica;
     return { nodeId: selfId, start, starts: servingState.starts, ...this.#describeTo(nodeId) };
   }
 
+  /** Handles another node's introduction. */
   introduce(request: RpcRequest<'introduce'>): RpcReply<'introduce'> {
-    // The request does not say whether its sender serves. Only nodes that serve have data to
-    // lose, so nothing of it is remembered here.
+    // The request does not say whether its sender is serving. Only serving nodes have data to lose,
+    // so the sender's progress is not recorded here.
     this.replica.servingState.heard(request.nodeId, request.remembers);
     const { list, servingState } = this.replica;
     return {
@@ -63,7 +71,7 @@ export class Introductions {
     };
   }
 
-  /** What both an introduction and its reply say. */
+  /** Builds the fields that an introduction and its response have in common. */
   #describeTo(nodeId: string) {
     const { servingState, clusterIdentity, features, memory } = this.replica;
     const remembers = memory.of(nodeId);
@@ -72,9 +80,9 @@ export class Introductions {
   }
 
   /**
-   * Records a new incarnation of a node that has lost data. From now on, even before it is on
-   * disk, all answers of this node name it. So coordinators discard answers that they would count
-   * together with one of an earlier incarnation.
+   * Records the new incarnation of a node that has lost data. From now on, even before it is on
+   * disk, every response from this node carries it. Coordinators can thus avoid counting those
+   * responses together with one from an earlier incarnation.
    */
   async recordIncarnation(asked: RpcRequest<'record-incarnation'>): Promise<Done | ReplicaFailure> {
     const { nodeId, incarnation } = asked;
@@ -86,7 +94,7 @@ export class Introductions {
     return (await failureOf(this.persist())) ?? DONE;
   }
 
-  /** Writes what is remembered of others to disk. Rejects with a KvError. */
+  /** Writes what this node remembers of the others to disk. Rejects with a KvError. */
   async persist(): Promise<void> {
     try {
       await this.commit.putMeta(PEERS_KEY, seal(PEERS_KEY, this.replica.memory.encode()));

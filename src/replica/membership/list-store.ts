@@ -1,3 +1,7 @@
+// Persists this node's membership state: the cluster's member list, the node's Paxos votes on the
+// next list, and its state for each partition (for example 'held' if it serves the partition, or
+// 'lacking' if it has lost the data). A *rescue* is a forced membership change without a majority.
+
 import { joinVotes, voteOn } from '../../core/cluster/votes.js';
 import { KvError } from '../../core/errors.js';
 import { Layout } from '../../core/members/layout.js';
@@ -24,15 +28,16 @@ import type { DataFolder } from '../store/data-folder.js';
 import { MEMBER_LIST_KEY, sealJson } from '../store/meta.js';
 import type { ClusterIdentity } from './cluster-identity.js';
 
-/** One entry on disk, so that its parts always belong together. */
+/** The membership state is stored as a single entry, so that its fields change atomically. */
 export interface StoredList {
   readonly list: MemberList;
   /** The state of each partition on this node. */
   readonly places: readonly PartitionState[];
+  /** This node's votes on the list that will follow `list`. */
   readonly votes: ListVotes;
   /**
-   * The latest list of a cluster that a rescue has continued without this node. The other fields
-   * then no longer change.
+   * Set if a rescue has continued the cluster without this node: that cluster's latest list. The
+   * other fields then no longer change.
    */
   readonly rescuedList?: MemberList;
 }
@@ -45,10 +50,9 @@ interface OwnReplica {
 }
 
 /**
- * The member list of this node, its vote on the next one, and its role in each partition.
- *
- * They change between two group commits, and only once they are on disk. So when a node says that
- * it has a list, it has stored the last write by the one before.
+ * The state changes between two group commits, and takes effect only once it is on disk. When a
+ * node reports that it has a list, it has therefore finished storing every write that it accepted
+ * under the previous list.
  */
 export class ListStore {
   /** Called when the list, the partition states or the votes have changed. */
@@ -57,9 +61,11 @@ export class ListStore {
   #isOnDisk = true;
   #layout: Layout;
   #states: readonly PartitionState[];
-  /** Derived from the states once, because every scan asks for it. */
+  /** Cached, because every scan needs it. */
   #isWhole: boolean;
-  /** A node that has forgotten its votes may vote after this one list only. */
+  /**
+   * Set by {@link recover}. A node that has lost its votes may vote only on this list's successor.
+   */
   #recovered: { readonly list: MemberList; readonly incarnation: Uint8Array } | undefined;
 
   constructor(
@@ -80,12 +86,13 @@ export class ListStore {
     this.#states = statesIn(this.#stored);
     this.#isWhole = !this.#states.some(isUnfilled);
     if (options.trustFolder !== true || !this.#states.includes('lacking')) return;
-    // If the disk fails, the partitions stay as they are, and the status says so.
+    // The operator vouches for the folder, so serve the partitions that lack data. If the disk
+    // fails, they stay as they are, which the status shows.
     const lacking = this.partitions((state) => state === 'lacking');
     this.mark(this.#layout, lacking, 'held').catch(() => {});
   }
 
-  /** A new object for each list. */
+  /** The partition placement for the current list. It is a new object for each list. */
   get layout(): Layout {
     return this.#layout;
   }
@@ -95,9 +102,9 @@ export class ListStore {
   }
 
   /**
-   * Whether a rescue has given up this node. Its folder may have writes that the cluster lacks, and
-   * lacks deletes that it has. So the node keeps its records, but never serves them again. It still
-   * follows the lists of the cluster, to tell clients and the other lost nodes.
+   * Whether a rescue has excluded this node. Its folder may have writes that the cluster lacks, and
+   * lacks the cluster's deletes. The node therefore keeps its records, but never serves them again.
+   * It still follows the cluster's lists, so that it can inform clients and the other lost nodes.
    */
   get isLost(): boolean {
     return this.#stored.rescuedList !== undefined;
@@ -107,7 +114,9 @@ export class ListStore {
     return this.#stored.votes;
   }
 
-  /** Whether the list of the first start may be outdated, or the node had to assume so. */
+  /**
+   * Whether the list of the cluster's first start may be outdated, or the node has to assume so.
+   */
   get mayHaveChanged(): boolean {
     return (
       this.#stored.list.version !== 1 ||
@@ -117,7 +126,7 @@ export class ListStore {
     );
   }
 
-  /** Whether the node holds all partitions that the list gives it. */
+  /** Whether the node has the data of all partitions that the list assigns to it. */
   get isWhole(): boolean {
     return this.#isWhole;
   }
@@ -130,7 +139,7 @@ export class ListStore {
     return this.states.flatMap((state, at) => (matches(state, at) ? [at] : []));
   }
 
-  /** Goes by a chosen list, if it is later than the own one. Rejects with a KvError. */
+  /** Adopts an agreed list if it is newer than the current one. Rejects with a KvError. */
   async learn(list: MemberList): Promise<void> {
     if (list.version <= this.#layout.list.version) return;
     const { nodeId, servingState } = this.replica;
@@ -152,12 +161,18 @@ export class ListStore {
     });
   }
 
-  /** Writes a list that was learnt before the node knew its cluster. Rejects with a KvError. */
+  /**
+   * Saves a list that was learned before the node knew its cluster identity. Rejects with a
+   * KvError.
+   */
   async persist(): Promise<void> {
     if (!this.#isOnDisk) await this.#update((own) => ({ ...own }));
   }
 
-  /** Whether its votes after this list are all that it has ever cast. */
+  /**
+   * Returns whether the node may vote on the successor of list `version`, which requires that it
+   * still has every vote that it has cast on it.
+   */
   mayVote(version: number): boolean {
     const { state, incarnation } = this.replica.servingState;
     const { list } = this.#stored;
@@ -166,7 +181,10 @@ export class ListStore {
     return !this.isLost && list.version === version && (state === 'serving' || isRecovered);
   }
 
-  /** Votes on the list after `version`. Undefined if it may not. Rejects with a KvError. */
+  /**
+   * Votes on the successor of list `version`. Returns undefined if it may not. Rejects with a
+   * KvError.
+   */
   async vote(version: number, { ballot, proposal }: ListBallot): Promise<ListVotes | undefined> {
     let votes: ListVotes | undefined;
     const isDone = await this.#update((own) => {
@@ -178,8 +196,8 @@ export class ListStore {
   }
 
   /**
-   * After a data loss: takes over the votes of others, and marks all its partitions as lacking.
-   * False if the list or the incarnation has changed meanwhile.
+   * After a data loss, adopts the other nodes' votes and marks all of this node's partitions as
+   * lacking. Returns false if the list has changed, or data was lost again, in the meantime.
    */
   async recover(layout: Layout, others: readonly ListVotes[]): Promise<boolean> {
     const { nodeId, servingState } = this.replica;
@@ -193,7 +211,10 @@ export class ListStore {
     return isDone && this.#layout === layout;
   }
 
-  /** Sets states, unless the list or the incarnation has changed meanwhile. */
+  /**
+   * Sets the state of these partitions, unless the list or the incarnation has changed in the
+   * meantime.
+   */
   async mark(layout: Layout, partitions: readonly number[], state: PartitionState): Promise<void> {
     await this.#update((own) =>
       own.list === layout.list
@@ -202,14 +223,17 @@ export class ListStore {
     );
   }
 
-  /** False if the node has turned out meanwhile to have lost data. */
+  /**
+   * Applies and persists `change` between group commits. Returns false if the node's incarnation
+   * has changed in the meantime, which means that it has lost data.
+   */
   async #update(change: (own: StoredList) => StoredList): Promise<boolean> {
     const { servingState, clusterIdentity } = this.replica;
     const { incarnation } = servingState;
     await this.commit.alone(async (batch) => {
       const stored = servingState.incarnation === incarnation ? change(this.#stored) : this.#stored;
       if (stored === this.#stored) return undefined;
-      // Until the node knows its cluster, the list may come from a wrong address.
+      // Until the node knows its cluster identity, the list may have come from a wrong address.
       const isWritten = clusterIdentity.known !== '';
       if (isWritten) batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
       return () => {
@@ -220,6 +244,7 @@ export class ListStore {
     return servingState.incarnation === incarnation;
   }
 
+  /** Makes `stored` the current state, and updates the change buffer that watches read. */
   #goBy(stored: StoredList): void {
     const { epoch } = this.replica.changes;
     const places = statesIn(stored);

@@ -23,16 +23,27 @@ interface OwnReplica extends RpcServer {
 }
 
 /**
- * The features that this node and the other members know, and those that are finalized.
- * maintenance/finalize.ts has the steps of finalizing.
+ * Tracks release features for rolling upgrades, and rejects peers whose release is too old. Each
+ * node reports three lists of feature names:
+ *
+ * - `knows`: the features that its release supports.
+ * - `needs`: those that every member must support, set by the first step of finalizing an upgrade.
+ * - `final`: those that may be used, set by the second step.
+ *
+ * maintenance/finalize.ts drives these steps through the `finalize` RPC, which this class handles.
  */
 export class NodeFeatures {
-  /** Called when more is needed or final than before, and that is on disk. */
+  /** Called when features were added to `needs` or `final`, once that is on disk. */
   onChange: () => void = () => {};
   readonly knows: readonly string[];
+  /** The features that each other member reported in its last handshake. */
   readonly #known = new Map<string, readonly string[]>();
-  /** The incarnation of the empty folder that this process found, if it found one. */
+  /**
+   * If this process started with an empty folder, the incarnation (data loss id) that it began
+   * with.
+   */
   readonly #newIn: Uint8Array | undefined;
+  /** The latest `needs` and `final`, which may not be on disk yet. */
   #wanted: Finalized;
   #onDisk: Finalized;
 
@@ -44,7 +55,8 @@ export class NodeFeatures {
   ) {
     this.knows = features.knows;
     this.#newIn = isUnused ? replica.servingState.incarnation : undefined;
-    // The factor of a new cluster comes from its settings, so no member change has finalized it.
+    // A new cluster's replication factor comes from its settings, so no membership change has
+    // finalized the features that it requires.
     this.#wanted = joinFinalized(features, {
       needs: featuresForReplication(replication),
       final: [],
@@ -53,12 +65,14 @@ export class NodeFeatures {
     replica.answer('finalize', (step) => this.#answer(step));
   }
 
-  /** Counts before it is on disk: a sync that fails may still have written it. */
+  /**
+   * Takes effect before it is known to be on disk, because a failed sync may still have written it.
+   */
   get needs(): readonly string[] {
     return this.#wanted.needs;
   }
 
-  /** What other nodes and operators are told. A feature is final only once that is on disk. */
+  /** The features reported to other nodes and operators. One is final only once that is on disk. */
   get own(): Features {
     return { knows: this.knows, needs: this.needs, final: this.#onDisk.final };
   }
@@ -68,14 +82,14 @@ export class NodeFeatures {
     return this.#newIn === this.replica.servingState.incarnation;
   }
 
-  /** The features of a member at its last introduction; undefined if there has been none. */
+  /** Returns the features that a member supported at its last handshake, if there has been one. */
   knownBy(nodeId: string): readonly string[] | undefined {
     return nodeId === this.replica.nodeId ? this.knows : this.#known.get(nodeId);
   }
 
   /**
-   * Returns a refusal if one of the two nodes is too old for the other. Otherwise this node takes
-   * over what the other has finalized: it may have missed that, or lost it with its disk.
+   * Returns a rejection if either node is too old for the other. Otherwise adopts what the other
+   * node has finalized, which this node may have missed or lost with its disk.
    */
   compareWith(
     nodeId: string,
@@ -84,7 +98,7 @@ export class NodeFeatures {
     this.#known.set(nodeId, features.knows);
     const refusal = this.#checkKnown(features) ?? this.refusalOf(nodeId);
     if (refusal !== undefined) return refusal;
-    // A wrong address must not let another cluster finalize this one.
+    // A node of another cluster, reached through a wrong address, must not finalize this one.
     const { known } = this.replica.clusterIdentity;
     if (known !== '' && clusterIdentity === known && this.#join(features)) {
       // If this fails, maintenance/bootstrap/bootstrap.ts calls it again.
@@ -93,17 +107,18 @@ export class NodeFeatures {
     return undefined;
   }
 
-  /** A refusal if the member is known to be too old for this node. */
+  /** Returns a rejection if the member is known to be too old for this node. */
   refusalOf(nodeId: string): ReplicaFailure | undefined {
     const knows = this.#known.get(nodeId);
     return knows && incompatible(whyTooOld(nodeId, knows, this.needs));
   }
 
-  /** Writes what is finalized, if it is not on disk yet. Rejects with a KvError. */
+  /** Persists `needs` and `final` if they have changed. Rejects with a KvError. */
   async persist(): Promise<void> {
     const wanted = this.#wanted;
     if (wanted === this.#onDisk) return;
-    // Other nodes take `needs` over only from a node that names their cluster.
+    // Other nodes adopt `needs` only from a node that knows the cluster identity, so persist that
+    // first.
     await this.replica.clusterIdentity.persist();
     await this.commit.change((batch) => void writeFormat(batch, this.#wanted));
     this.#onDisk = wanted === this.#wanted ? wanted : joinFinalized(this.#onDisk, wanted);
@@ -116,7 +131,7 @@ export class NodeFeatures {
     }
     const refusal = this.#checkKnown(step);
     if (refusal !== undefined) return refusal;
-    // The first step must find a full disk, because the second cannot be undone.
+    // A full disk must be detected in the first step, because the second cannot be undone.
     const { problem } = this.commit;
     if (problem !== undefined) return refused('STORE_FAILED', problem);
     this.#join(step);
@@ -130,7 +145,7 @@ export class NodeFeatures {
     return incompatible(whyTooOld(this.replica.nodeId, this.knows, needs));
   }
 
-  /** Returns whether `other` had anything new. */
+  /** Merges `other` into this node's features. Returns whether that added any. */
   #join(other: Finalized): boolean {
     const before = this.#wanted;
     this.#wanted = joinFinalized(before, other);

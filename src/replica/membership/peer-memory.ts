@@ -7,22 +7,25 @@ import { lacksCommit } from '../store/starts.js';
 const NO_ONE: Incarnations['known'] = Object.freeze([]);
 
 /**
- * What this node remembers of others: the last known incarnation of each, and its commit counter.
- * If a node comes back with less, it has lost data. Entries only grow. {@link encode} returns
- * what goes to disk.
+ * Remembers how far each other node has progressed: its last known incarnation (an id that the node
+ * changes whenever it loses data), and its commit counter in that incarnation. A node that comes
+ * back with less progress has lost data, which the handshake between nodes detects. Entries only
+ * move forward, and are persisted through {@link encode}.
  */
 export class PeerMemory {
-  /** Called after a later incarnation of a node has been learnt. */
+  /** Called when a later incarnation of a node has been learned. */
   onLaterIncarnation: (nodeId: string) => void = () => {};
   readonly #nodes = new Map<string, CommitProgress>();
   readonly #changedAt = new Map<string, number>();
-  /** Grows each time a later incarnation of a node is learnt. */
+  /** Incremented each time a later incarnation of any node is learned. */
   version = 0;
   #known: Incarnations['known'] | undefined = NO_ONE;
   /** Whether anything has changed since the last {@link encode}. */
   dirty = false;
 
-  /** `self` is left out of {@link known}, but counts for {@link changedAt}. */
+  /**
+   * `self` is this node's id. It is excluded from {@link known}, but tracked by {@link changedAt}.
+   */
   constructor(
     private readonly self: string,
     encoded?: Uint8Array,
@@ -38,8 +41,8 @@ export class PeerMemory {
   }
 
   /**
-   * The {@link version} at which the last change of the node's incarnation was learnt; 0 if there
-   * was none since the start.
+   * Returns the {@link version} at which the node's incarnation last changed, or 0 if it has not
+   * changed since this process started.
    */
   changedAt(nodeId: string): number {
     return this.#changedAt.get(nodeId) ?? 0;
@@ -49,7 +52,7 @@ export class PeerMemory {
     return this.#nodes.get(nodeId);
   }
 
-  /** The incarnations of others. The same object until one of them changes. */
+  /** The incarnations of the other nodes. This is the same array until one of them changes. */
   get known(): Incarnations['known'] {
     this.#known ??= [...this.#nodes]
       .filter(([nodeId]) => nodeId !== this.self)
@@ -57,7 +60,10 @@ export class PeerMemory {
     return this.#known;
   }
 
-  /** Notes that the node has reached this commit in this incarnation. */
+  /**
+   * Records that the node has reached this commit in this incarnation, unless more is known
+   * already.
+   */
   learn(nodeId: string, incarnation: Uint8Array, commitCounter: number): void {
     const before = this.#nodes.get(nodeId);
     const order = before === undefined ? 1 : compareIncarnations(incarnation, before.incarnation);
@@ -69,20 +75,20 @@ export class PeerMemory {
     }
     this.#nodes.set(nodeId, { incarnation: Uint8Array.from(incarnation), commitCounter });
     this.#known = undefined;
-    // No answer of a node that was unknown until now can have been counted here.
+    // If the node was unknown until now, none of its responses can have been counted here.
     if (before === undefined) return;
     this.#changedAt.set(nodeId, ++this.version);
     this.onLaterIncarnation(nodeId);
   }
 
-  /** Learns what another node knows of others. */
+  /** Records the incarnations that another node has reported. */
   learnAll(known: Incarnations['known']): void {
     for (const { nodeId, incarnation } of known) {
       if (nodeId !== this.self) this.learn(nodeId, incarnation, 0);
     }
   }
 
-  /** Everything, to be written to disk. Clears `dirty`. */
+  /** Serializes all entries for the disk, and clears `dirty`. */
   encode(): Uint8Array {
     this.dirty = false;
     const lines = [...this.#nodes]
@@ -91,19 +97,21 @@ export class PeerMemory {
     return Buffer.from(JSON.stringify(lines), 'utf8');
   }
 
-  /** What was encoded did not reach the disk. */
+  /** Call this if the result of {@link encode} did not reach the disk. */
   lost(): void {
     this.dirty = true;
   }
 }
 
-/** Whether a node is remembered with more progress than it has, and so has lost data. */
+/** Returns whether a node is remembered with more progress than it has, and so has lost data. */
 export function isAhead(remembered: CommitProgress, own: CommitProgress): boolean {
   const order = compareIncarnations(remembered.incarnation, own.incarnation);
   return order > 0 || (order === 0 && remembered.commitCounter > own.commitCounter);
 }
 
-/** As {@link isAhead}, but it also finds commits that were lost before one of the node's starts. */
+/**
+ * Like {@link isAhead}, but also detects commits that were lost before one of the node's restarts.
+ */
 export function hasLost(
   remembered: CommitProgress,
   own: CommitProgress,

@@ -18,27 +18,30 @@ const NOT_HELD = refused('PLACEMENT_CHANGED', 'the replica does not hold the par
 const MOVING = refused('PLACEMENT_CHANGED', 'tombstones are kept until the member change is over');
 
 /**
- * What a request does to a partition. `horizon` is a step that moves its tombstone GC horizon.
- * `fill` copies records to a replica, which is allowed before that replica holds the partition.
+ * How a request uses a partition. `horizon` is a step that advances its tombstone GC horizon.
+ * `fill` copies records to a replica, which is allowed before that replica serves the partition.
  */
 export type Use = 'read' | 'write' | 'horizon' | 'fill';
 
 /**
- * A coordinator with an outdated member list would count replicas that no longer make a quorum. So
- * every request carries the version of the list by which it was routed. The replica answers only if
- * it knows that list, the partition has not moved since, and it holds the partition.
+ * Rejects replica calls that were routed with the wrong member list. A coordinator with an outdated
+ * list would count replicas that no longer form a quorum, so every request carries the version of
+ * the list that routed it. The replica accepts it only if it knows that list, the partition has not
+ * moved since, and it serves the partition (state 'held').
  *
- * A replica that has left a partition still answers reads, so that the new replicas can copy its
- * records. No coordinator sends it any, because the new list does not name it.
+ * A replica that has given a partition up (state 'left') still serves reads, so that the new
+ * replicas can copy its records. Coordinators send it none, because the new list does not include
+ * it.
  */
 export class PlacementGate {
   constructor(private readonly list: ListStore) {}
 
+  /** Returns a rejection unless a request routed with list `version` may use the partition. */
   check(partition: number, version: number, use: Use): ReplicaFailure | undefined {
     const { layout, states } = this.list;
     if (version < (layout.list.moved[partition] as number)) return OUTDATED;
     if (version > layout.list.version) return UNKNOWN;
-    // A horizon that moved now could pass a record that only a leaving replica has.
+    // A horizon that advanced now could pass a record that only a departing replica has.
     if (use === 'horizon' && layout.isMoving(partition)) return MOVING;
     const state = states[partition];
     if (state === 'held' || use === 'fill' || (state === 'left' && use === 'read'))
@@ -53,13 +56,13 @@ export class PlacementGate {
     return this.check(partitionOf(call.keyHash), call.placementVersion, use);
   }
 
-  /** Checks the list again: a new one may have come while the call waited for its commit. */
+  /** Checks the list version again, since a new list may have arrived while the call was queued. */
   recheck(call: ApplyCall | PrepareCall): ReplicaFailure | undefined {
     return this.checkCall(call, 'fill');
   }
 
   checkSet(partitions: PartitionSet, version: number, use: Use): ReplicaFailure | undefined {
-    // Until the members change for the first time, there is only one list.
+    // Until the first membership change, there is only one list.
     if (version === 1 && !this.list.mayHaveChanged) return undefined;
     for (let partition = 0; partition < PARTITIONS; partition++) {
       const refusal = hasPartition(partitions, partition) && this.check(partition, version, use);
@@ -81,8 +84,9 @@ export class PlacementGate {
   }
 
   /**
-   * During a change, a partition may be deleted while a read waits for the disk. The read would
-   * answer "absent". So this returns a call that is checked again when its answer comes.
+   * During a membership change, a partition may be deleted while a read waits for the disk, and the
+   * read would wrongly respond "absent". This wraps the call so that it is checked again when its
+   * response is ready.
    */
   checkedAtAnswer(call: ReadCall, use: Use): ReadCall {
     if (!this.list.layout.isChanging) return call;

@@ -1,24 +1,28 @@
+// Decides during the handshake whether another node belongs to this cluster, or to a different one
+// that uses the same names. It compares the random cluster identities. While either node does not
+// know its identity yet, it compares *incarnations* instead: random ids that nodes remember of each
+// other's data folders.
+
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
 import type { ClusterIdentity } from './cluster-identity.js';
 import type { PeerMemory } from './peer-memory.js';
 
-/** What another node has said of itself so far. */
+/** What another node has reported about itself so far. */
 export interface PeerIdentity {
   readonly nodeId: string;
   readonly incarnation: Uint8Array;
-  /** The incarnation in which it remembers the own node; undefined if it does not. */
+  /** The incarnation of this node that the other remembers, if any. */
   readonly remembers: Uint8Array | undefined;
-  /** Empty or absent if it names none. */
+  /** Empty or absent if the other node has reported none. */
   readonly clusterIdentity?: string | undefined;
 }
 
 /**
- * `unsure`: the other belongs to a cluster, and the own node does not know yet whether it belongs
- * to the same. Nothing that the other says may be relied on or remembered.
+ * `unsure` means that the other node belongs to a cluster, but this node does not know yet whether
+ * it is the same one. Nothing that the other node reports may then be trusted or recorded.
  */
 export type Belonging = 'member' | 'unsure' | 'foreign';
 
-/** Tells members of the own cluster from nodes of another cluster with the same names. */
 export class Recognition {
   constructor(
     private readonly identity: ClusterIdentity,
@@ -26,13 +30,13 @@ export class Recognition {
   ) {}
 
   /**
-   * If the two nodes remember each other, and only the other one knows the identity of their
-   * cluster, this node learns it.
+   * Classifies the other node. As a side effect, this node adopts the cluster identity if only the
+   * other node knows it, and either node remembers the other's incarnation.
    */
   classify({ nodeId, incarnation, remembers, clusterIdentity = '' }: PeerIdentity): Belonging {
     const own = this.identity.known;
     if (own !== '' && clusterIdentity !== '') return own === clusterIdentity ? 'member' : 'foreign';
-    // Incarnations are random, so no node remembers one of another cluster.
+    // Incarnations are random, so a node never remembers one from another cluster.
     const remembered = this.memory.of(nodeId)?.incarnation;
     const isShared =
       this.identity.incarnations.some((one) => isSame(one, remembers)) ||

@@ -1,3 +1,6 @@
+// Routes background RPCs between nodes (anti-entropy, handshakes, snapshots and so on) to their
+// handlers. Components register a handler for each kind of RPC with the local replica.
+
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import {
   RPC_RULES,
@@ -15,12 +18,11 @@ export type RpcHandlers = {
   ) => Promise<RpcReply<K> | ReplicaFailure>;
 };
 
-/** A replica that passes requests to handlers. */
+/** A replica with which components can register RPC handlers. */
 export interface RpcServer {
   answer<K extends RpcKind>(kind: K, handler: RpcHandlers[K]): void;
 }
 
-/** Passes each request to the handler of its kind. */
 export class RpcDispatcher {
   readonly #handlers: Partial<RpcHandlers> = {};
 
@@ -28,7 +30,10 @@ export class RpcDispatcher {
     this.#handlers[kind] = handler;
   }
 
-  /** `closed`: why the replica does not serve now. */
+  /**
+   * Calls the handler for `kind`. `refusal` is set if the replica is not serving. It is then
+   * returned instead, unless this kind is allowed in that state and the replica is not stopping.
+   */
   async ask<K extends RpcKind>(
     kind: K,
     request: RpcRequest<K>,

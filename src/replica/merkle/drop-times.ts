@@ -3,23 +3,24 @@ import { hasExpiry, HEADER_BYTES, isTombstone, VERSION_AT } from '../../core/rec
 import { readWallMs } from '../../core/records/version.js';
 
 /**
- * For a partition and each of its segments: the earliest horizon, in wall ms, that could drop a
- * record. Without these times, a single delete would make a node read all keys of the partition to
- * find its tombstone.
+ * Tells tombstone garbage collection where to look in a partition. For the partition and each of
+ * its segments (Merkle tree leaves), it stores the *drop time*: the earliest wall time, in ms, at
+ * which the tombstone GC horizon could drop a tombstone or an expired value. Without these times, a
+ * single delete would make a node read all keys of the partition to find its tombstone.
  *
- * A time may be too low, but never too high. Only a damaged record may be missed, until the recount
+ * A time may be too low, but never too high. Only a corrupt record may be missed, until the recount
  * that follows its repair.
  */
 export class DropTimes {
-  /** Undefined as long as all segments have the time of the partition. */
+  /** The time of each segment. Undefined as long as they all equal `earliestMs`. */
   #segments: Float64Array | undefined;
   /** See {@link trackValues}. */
   #values: DropTimes | undefined;
 
-  /** `earliestMs` is Infinity if no record can be dropped. */
+  /** `earliestMs` is the partition's drop time, or Infinity if no record can be dropped. */
   constructor(public earliestMs = Infinity) {}
 
-  /** The segment has this record. A header is enough, unless the record expires. */
+  /** Lowers the times to cover a record in this segment. Its header suffices unless it expires. */
   note(segment: number, record: Uint8Array): void {
     if (!isTombstone(record) && !hasExpiry(record)) return;
     const expiresAtMs = hasExpiry(record) ? readWallMs(record, HEADER_BYTES) : 0;
@@ -31,9 +32,9 @@ export class DropTimes {
   }
 
   /**
-   * The times of expiring values alone. While the horizon stands still, tombstones keep their
-   * segments due, so the search for expired values needs times of its own. They begin as a copy of
-   * these, and are discarded when the horizon has moved.
+   * Returns separate drop times that cover only expiring values. While the horizon is stalled,
+   * tombstones keep their segments due, so the search for expired values needs its own times. They
+   * start as a copy of these times, and are discarded when the horizon has advanced.
    */
   trackValues(): DropTimes {
     if (this.#values === undefined) {
@@ -43,7 +44,9 @@ export class DropTimes {
     return this.#values;
   }
 
-  /** The segments in which a horizon at this time could drop a record, in order. */
+  /**
+   * Returns the segments in which a horizon at this time could drop a record, in ascending order.
+   */
   dueAt(wallMs: number): number[] {
     const times = this.#times;
     const due: number[] = [];
@@ -52,8 +55,8 @@ export class DropTimes {
   }
 
   /**
-   * Finds the times of these segments anew. `read` must {@link note} each record that stays in
-   * them. Records that are written meanwhile are noted by their writer.
+   * Recomputes the times of these segments. `read` must call {@link track} for each record that
+   * remains in them. Records that are written in the meantime are tracked by their writer.
    */
   async renew(segments: readonly number[], read: () => Promise<void>): Promise<void> {
     const times = this.#times;
@@ -67,14 +70,19 @@ export class DropTimes {
     }
   }
 
-  /** Raises the time of the partition to that of its segments. No {@link renew} may be in progress. */
+  /**
+   * Raises the partition's time to the minimum of its segments. No {@link recompute} may be
+   * running.
+   */
   raise(): void {
     const earliestMs = this.#times.reduce((least, wallMs) => Math.min(least, wallMs));
     this.earliestMs = Math.max(this.earliestMs, earliestMs);
     this.#values = undefined;
   }
 
-  /** No record is left that could be dropped. Segments keep times that are too low, which is safe. */
+  /**
+   * Records that nothing is left to drop. The segments keep times that are too low, which is safe.
+   */
   clear(): void {
     this.earliestMs = Infinity;
     this.#values = undefined;

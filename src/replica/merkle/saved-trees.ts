@@ -1,3 +1,6 @@
+// Saves a replica's Merkle trees at a clean shutdown and loads them at the next start, which then
+// does not have to rebuild them from every record.
+
 import { encodeUint48 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { addPartition, emptyPartitionSet, partitionsIn } from '../../core/cluster/partition-set.js';
@@ -9,9 +12,9 @@ import type { Trees } from './trees.js';
 const COUNTER_BYTES = 6;
 
 /**
- * Saves the trees in the same batch as the mark of a clean stop, so that the next start need not
- * read every record. Trees that are not ready are not saved. Each entry has a checksum, and the
- * commit counter ties all of them to the state that they describe.
+ * Adds the trees to the batch that marks a clean shutdown. Trees that are still being rebuilt are
+ * not saved. Each entry has a checksum, and the commit counter (the number of the last batch) ties
+ * all entries to the state that they describe.
  */
 export function saveTrees(batch: StoreBatch, trees: Trees, commitCounter: number): void {
   if (!trees.ready) {
@@ -28,7 +31,10 @@ export function saveTrees(batch: StoreBatch, trees: Trees, commitCounter: number
   batch.put(TREES_KEY, seal(TREES_KEY, Buffer.concat([encodeUint48(commitCounter), partitions])));
 }
 
-/** Fills the empty `trees` with those saved at this commit. False if they are absent or damaged. */
+/**
+ * Fills the empty `trees` with those saved at this commit. Returns false if they are absent or
+ * corrupt.
+ */
 export async function loadTrees(
   store: Store,
   trees: Trees,
@@ -47,7 +53,7 @@ export async function loadTrees(
     trees.complete();
     return true;
   } catch (error) {
-    // The saved trees are damaged. They only save time, so compute them again.
+    // The saved trees are corrupt. They are only an optimization, so let them be recomputed.
     if (error instanceof StoreError || error instanceof KvError) return false;
     throw error;
   }

@@ -1,3 +1,8 @@
+// The responding side of anti-entropy. Another node narrows down how its records differ from this
+// replica's by descending the Merkle trees in three RPCs: `digests` (which partitions differ),
+// `segments` (which groups of leaves, and which leaves, called segments) and `keys` (the keys and
+// record headers in those segments).
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { GROUPS, SEGMENTS } from '../../core/hash-tree.js';
 import { isHidden } from '../../core/records/horizon.js';
@@ -15,12 +20,14 @@ import type { KnownRecords } from '../commit/known-records.js';
 import { segmentOfEntry } from '../store/layout.js';
 import { indexedRecords, readScattered } from '../store/segment-index.js';
 
-/** For this long after each step of a comparison, other nodes are answered `busy`. */
+/** For this long after each step of a comparison, other nodes get the response `busy`. */
 const LEASE_MS = 1_000;
-/** The most keys in a reply, and the most bytes of them. A single segment may exceed this. */
+/**
+ * The maximum number and total size of the keys in a response. A single segment may exceed them.
+ */
 const MAX_KEYS = 4_096;
 const MAX_KEY_BYTES = 192 * 1024;
-/** The most bytes of records that are read for a reply, so that it comes soon. */
+/** The maximum bytes of records that are read for one response, which bounds its latency. */
 const MAX_READ_BYTES = 16 * 1024 * 1024;
 
 const REBUILDING = refused('UNAVAILABLE', 'the hash trees of this replica are being rebuilt');
@@ -34,15 +41,15 @@ export interface TreeAnswersOptions {
 }
 
 /**
- * Answers the steps by which another node compares its records with those of this one: which
- * partitions differ, which groups and segments of them, and which keys. Only one node compares
- * with this one at a time. If two did, both would send it the same records.
+ * Handles the three RPCs. Only one node may compare with this replica at a time, and holds a short
+ * lease while it does. Two concurrent comparisons would both send the replica the same records.
  */
 export class TreeAnswers {
-  /** Whether hints are bringing a node what it lacks. If so, it is answered `busy`. */
+  /** Returns whether hinted handoff is bringing that node up to date. If so, it gets `busy`. */
   isCatchingUp: (nodeId: string) => boolean = () => false;
   #leasedTo = '';
   #leaseEndsMs = 0;
+  /** The number of comparisons in flight that this node has started itself. */
   #exchanges = 0;
 
   constructor(private readonly options: TreeAnswersOptions) {
@@ -53,8 +60,8 @@ export class TreeAnswers {
   }
 
   /**
-   * This node compares itself with another one, until the returned function is called. Others
-   * that want to compare meanwhile are answered `busy`.
+   * Records that this node has started a comparison of its own, which lasts until the returned
+   * function is called. Other nodes get `busy` in the meantime.
    */
   beginExchange(): () => void {
     this.#exchanges += 1;
@@ -66,8 +73,10 @@ export class TreeAnswers {
   }
 
   /**
-   * Compares all digests at once. Equal replicas are always told so. If they differ, the answer
-   * is `busy` while another node compares. This node sends the same request to its own replica.
+   * Compares the combined digest of the requested partitions. Equality is always reported. On a
+   * mismatch, the response has each partition's digest, or is `busy` if another node is comparing.
+   * A caller that sets `takes` only pulls records, so it need not wait. This node also sends this
+   * request to its own replica.
    */
   async digests(request: RpcBody<'digests'>): Promise<RpcReply<'digests'> | ReplicaFailure> {
     const { from, partitions, combined, takes = false } = request;
@@ -84,6 +93,7 @@ export class TreeAnswers {
     return { ...said, digests: trees.digests(partitions) };
   }
 
+  /** Returns the digests of the segments in `groups`, or of all groups if `groups` is empty. */
   async segments(request: RpcBody<'segments'>): Promise<RpcReply<'segments'> | ReplicaFailure> {
     const { from, partition, groups, wide } = request;
     if (!isBelow(partition, PARTITIONS)) return outOfBounds('partition');
@@ -101,6 +111,10 @@ export class TreeAnswers {
     return { kind: 'reply', digests, promised, committed };
   }
 
+  /**
+   * Lists the keys and record headers in these segments. If they do not all fit, `listed` says how
+   * many segments the response covers.
+   */
   async keys(request: RpcBody<'keys'>): Promise<KeysReply | ReplicaFailure> {
     const { from, partition, segments } = request;
     if (!isBelow(partition, PARTITIONS)) return outOfBounds('partition');
@@ -136,7 +150,9 @@ export class TreeAnswers {
     return { kind: 'reply', ...found, listed: segmentsListed, committed };
   }
 
-  /** Reads the headers of these keys. `unread` is the first segment for which there was no room. */
+  /**
+   * Reads the headers for these index entries. `unread` is the first segment beyond the read limit.
+   */
   async #headersOf(
     entries: readonly Uint8Array[],
     committed: Uint8Array,
@@ -162,7 +178,7 @@ export class TreeAnswers {
         corrupt.push(key);
       } else if (!isHidden(record, committed)) {
         keys.push(key);
-        // A copy, because a view would keep the whole record in memory.
+        // Copy the header, because a view would keep the whole record in memory.
         headers.push(Uint8Array.prototype.slice.call(headerOf(record)));
       }
     }
@@ -170,16 +186,18 @@ export class TreeAnswers {
   }
 
   #isBusyFor(from: string): boolean {
-    // The node that is comparing may go on. All others wait, this node's own comparison included.
+    // The lease holder may continue. All others must wait, including this node's own comparison.
     if (this.options.clock.monotonicMs() < this.#leaseEndsMs) return from !== this.#leasedTo;
     if (from === this.options.replica.nodeId) return false;
     return this.#exchanges > 0 || this.isCatchingUp(from);
   }
 
   #lease(from: string): void {
-    // This node's own comparison ends by a call, not after a time: see {@link beginExchange}.
+    // This node's own comparison needs no lease, because it ends explicitly: see
+    // {@link beginExchange}.
     if (from === this.options.replica.nodeId) return;
-    // A rebuild that waits for a damaged record compares again and again. It would shut others out.
+    // A rebuild that is waiting for a corrupt record compares repeatedly, and would lock others
+    // out.
     if (this.options.known.corrupt.size > 0) return;
     this.#leasedTo = from;
     this.#leaseEndsMs = this.options.clock.monotonicMs() + LEASE_MS;

@@ -1,3 +1,7 @@
+// A replica's in-memory Merkle trees for anti-entropy, one per partition, together with each
+// partition's record counts. A tree's leaves are called *segments*, and the level above them
+// *groups*.
+
 import {
   combineDigests,
   HashTree,
@@ -18,12 +22,13 @@ import { hasExpiry, isTombstone } from '../../core/records/record.js';
 import { MAX_WALL_MS } from '../../core/records/version.js';
 import { DropTimes } from './drop-times.js';
 
+/** The saved form starts with three 4-byte counts and the 6-byte earliest drop time. */
 const COUNTS_BYTES = 3 * 4 + 6;
 const SAVED_SEGMENT_BYTES = 2 + TREE_DIGEST_BYTES;
 
 /** How many records a partition has, by kind. */
 export interface PartitionCounts {
-  /** Tombstones included. */
+  /** Includes tombstones. */
   readonly records: number;
   readonly tombstones: number;
   /** Records with an expiry that are not tombstones. */
@@ -34,15 +39,16 @@ class Counts implements PartitionCounts {
   records = 0;
   tombstones = 0;
   expiring = 0;
+  /** The earliest times at which tombstone GC can drop something from each segment. */
   dropTimes = new DropTimes();
 
-  /** A whole record. */
+  /** Counts a record. This needs the whole record, not just its header. */
   add(segment: number, record: Uint8Array): void {
     this.#count(record, 1);
     this.dropTimes.note(segment, record);
   }
 
-  /** `before` may be a header. Its drop time stays. */
+  /** `before` may be just a header. Its drop time is not withdrawn. */
   replace(segment: number, before: Uint8Array | undefined, after: Uint8Array | undefined): void {
     if (before !== undefined) this.#count(before, -1);
     if (after !== undefined) this.add(segment, after);
@@ -59,26 +65,25 @@ class Counts implements PartitionCounts {
   }
 }
 
-/** Counts the records of a partition again, segment by segment, while they change. */
+/** The state of a recount of one partition, which proceeds by segment while writes continue. */
 export class Recount {
   readonly counts = new Counts();
-  /** All segments below this one have been counted. From now on the count follows their changes. */
+  /** All segments below this one have been counted. Later changes to them also update `counts`. */
   countedTo = 0;
-  /** False once the trees were cleared, or another count began: this one will have no effect. */
+  /** False once the trees are cleared or another recount starts. This one then has no effect. */
   isValid = true;
 
   constructor(readonly partition: number) {}
 }
 
 /**
- * The hash trees of a node, one for each partition that holds something, and the counts of
- * records. They describe what is on disk: after each sync, the writer of a record calls
- * `replace`, and nothing else changes them.
+ * The trees describe what is on disk: after each sync, the writer of a record calls `replace`, and
+ * nothing else changes them.
  *
- * After a crash the trees start empty, and a walk adds the records of a snapshot while commits go
- * on. The order does not matter, because digests are combined by XOR: a commit takes out the old
- * record and puts in the new one, and the walk adds the old one sooner or later. When it has
- * ended, the trees are `ready`.
+ * After a crash, the trees start empty, and a background scan adds the records of a store snapshot
+ * while commits continue. The order does not matter, because digests are combined by XOR: a commit
+ * removes the old record and adds the new one, and the scan adds the old one sooner or later. When
+ * the scan ends, the trees are `ready`.
  */
 export class Trees {
   readonly #trees = Array.from({ length: PARTITIONS }, (): HashTree | undefined => undefined);
@@ -86,7 +91,7 @@ export class Trees {
   #recount: Recount | undefined;
   #ready = false;
 
-  /** False while they are being rebuilt. They mean nothing until then. */
+  /** False while the trees are being rebuilt. Their contents are meaningless until then. */
   get ready(): boolean {
     return this.#ready;
   }
@@ -95,7 +100,7 @@ export class Trees {
     return this.#trees.reduce((sum, tree) => sum + (tree?.sizeBytes ?? 0), 0);
   }
 
-  /** The walk has added all records. */
+  /** Marks the trees as ready, once all records have been added. */
   complete(): void {
     this.#ready = true;
     for (const counts of this.#counts) counts.clearUnusedDropTimes();
@@ -109,7 +114,10 @@ export class Trees {
     if (this.#recount) this.#recount.isValid = false;
   }
 
-  /** On disk, `after` has replaced `before`, which may be a header. Undefined means no record. */
+  /**
+   * Records that `after` has replaced `before` on disk. `before` may be a header. Undefined means
+   * no record.
+   */
   replace(keyHash: number, before: Uint8Array | undefined, after: Uint8Array | undefined): void {
     const partition = partitionOf(keyHash);
     const tree = (this.#trees[partition] ??= new HashTree());
@@ -131,7 +139,10 @@ export class Trees {
     return this.#counts[partition] as Counts;
   }
 
-  /** After a recount or a rebuild this is a new object. Changes of the old one then do no harm. */
+  /**
+   * A recount or rebuild replaces the returned object, after which changes to the old one are
+   * harmless.
+   */
   dropTimes(partition: number): DropTimes {
     return (this.#counts[partition] as Counts).dropTimes;
   }
@@ -146,13 +157,15 @@ export class Trees {
     return totals;
   }
 
-  /** Begins to count the records of a partition again, and voids any unfinished count. */
+  /** Starts a recount of the partition's records, and invalidates any unfinished one. */
   recount(partition: number): Recount {
     if (this.#recount) this.#recount.isValid = false;
     return (this.#recount = new Recount(partition));
   }
 
-  /** All segments have been counted. The result replaces the old counts if it is still valid. */
+  /**
+   * Finishes a recount that has covered all segments. If still valid, it replaces the old counts.
+   */
   endRecount(recount: Recount): void {
     if (!recount.isValid) return;
     recount.isValid = false;
@@ -160,7 +173,7 @@ export class Trees {
     this.#counts[recount.partition] = recount.counts;
   }
 
-  /** The digests of these partitions, 8 bytes each, in order. */
+  /** Returns the root digests of these partitions, 8 bytes each, in order. */
   digests(partitions: PartitionSet): Uint8Array {
     const digests = new Uint8Array(countPartitions(partitions) * TREE_DIGEST_BYTES);
     for (const [i, partition] of partitionsIn(partitions).entries())
@@ -168,18 +181,24 @@ export class Trees {
     return digests;
   }
 
-  /** One digest for all these partitions. */
+  /** Returns a single digest for all these partitions. */
   combined(partitions: PartitionSet): Uint8Array {
     return combineDigests(partitions, this.digests(partitions));
   }
 
-  /** The digests of all groups of a partition, in order. They are halves unless `wide`. */
+  /**
+   * Returns the digests of a partition's groups, in order. They are cut to half length unless
+   * `wide`.
+   */
   groupDigests(partition: number, wide: boolean): Uint8Array {
     const tree = this.#trees[partition];
     return written(GROUPS, wide, (group, out, at) => tree?.writeGroup(group, out, at));
   }
 
-  /** The digests of all segments of these groups, in order. They are halves unless `wide`. */
+  /**
+   * Returns the digests of these groups' segments, in order. They are cut to half length unless
+   * `wide`.
+   */
   segmentDigests(partition: number, groups: Uint8Array, wide: boolean): Uint8Array {
     const tree = this.#trees[partition];
     return written(groups.length * SEGMENTS_PER_GROUP, wide, (i, out, at) => {
@@ -199,16 +218,16 @@ export class Trees {
   }
 
   /**
-   * The counts and all segments that are not empty, for {@link load}. Undefined if the partition
-   * has never held anything.
+   * Serializes a partition's counts and non-empty segments for {@link load}. Returns undefined if
+   * the partition has never held a record.
    */
   save(partition: number): Uint8Array | undefined {
     const tree = this.#trees[partition];
     const counts = this.#counts[partition] as Counts;
     if (tree === undefined) return undefined;
     const saved = Buffer.alloc(COUNTS_BYTES + SEGMENTS * SAVED_SEGMENT_BYTES);
-    // A damaged record that became readable again was never counted, so a count may be below
-    // zero. That must not prevent a clean stop; the scrub corrects it.
+    // A corrupt record that became readable again was never counted, so a count may be negative.
+    // That must not prevent a clean shutdown, and the scrub corrects it.
     saved.writeUInt32BE(Math.max(counts.records, 0), 0);
     saved.writeUInt32BE(Math.max(counts.tombstones, 0), 4);
     saved.writeUInt32BE(Math.max(counts.expiring, 0), 8);
@@ -238,15 +257,18 @@ export class Trees {
   }
 }
 
-/** `count` digests in a row. `write` writes whole ones; unless `wide`, only halves are kept. */
+/**
+ * Concatenates `count` digests. `write` writes full ones; unless `wide`, only their first halves
+ * are kept.
+ */
 function written(
   count: number,
   wide: boolean,
   write: (index: number, out: Uint8Array, at: number) => void,
 ): Uint8Array {
   const width = digestBytes(wide);
-  // Each narrow digest overwrites the second half of the one before it. The last one needs room
-  // for its own.
+  // Each narrow digest overwrites the second half of the previous one. The last one needs extra
+  // space for its own second half.
   const room = new Uint8Array(count * width + TREE_DIGEST_BYTES);
   for (let i = 0; i < count; i++) write(i, room, i * width);
   return room.subarray(0, count * width);

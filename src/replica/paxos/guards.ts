@@ -1,3 +1,8 @@
+// The acceptor's side of *guarded accepts*, which save a Paxos round trip. The coordinator collects
+// one vote less than a majority, and sends its accept with a *guard* that describes the missing
+// vote: a promise, or the accept of a transaction's decision. This replica stores the record only
+// if it can cast that vote itself. core/paxos/guard.ts has the full protocol.
+
 import { partitionsIn, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { isProposalUnchanged, type AcceptGuard } from '../../core/paxos/guard.js';
@@ -7,26 +12,32 @@ import type { ApplyCall, KeyCall, ReplicaFailure } from '../../io/messages/peer.
 import type { HorizonTable } from '../tombstones/horizon-table.js';
 import { copyOfVersion, preempted, type PromisedBallots } from './promised-ballots.js';
 
-/** Returns the decision, or its header, that a key has once the current batch is on disk. */
+/**
+ * Returns the transaction decision, or its header, that the key will have after the current batch.
+ */
 export type FindDecision = (key: Uint8Array, keyHash: number) => Uint8Array | undefined;
 
 export interface GuardParts {
   readonly horizons: HorizonTable;
   readonly promises: PromisedBallots;
-  /** Why the replica would refuse a write of the key: it does not hold it by that member list. */
+  /**
+   * Returns a rejection unless the replica serves the key under that version of the member list.
+   */
   readonly checkHeld: (
     call: Pick<KeyCall, 'keyHash' | 'placementVersion'>,
   ) => ReplicaFailure | undefined;
 }
 
-/** Checks the guards of accepts that this replica receives. core/paxos/guard.ts explains them. */
+/** Checks the guard of each accept while its group commit is being decided. */
 export class Guards {
-  /** Whether a guard has held for a record that is not known to be on disk yet. */
+  /** Whether a guard has passed for a record that is not yet known to be on disk. */
   isAnyUnsynced = false;
-  /** By partition: a guard that names a lower commit counter has expired. */
+  /** For each partition, the lowest `seenCommit` that a guard may have. Lower ones have expired. */
   readonly #validFrom: Float64Array;
 
-  /** `commitCounter` is the counter at the start, which is above all that the folder has had. */
+  /**
+   * `commitCounter` is the counter at startup, which is above any that the data folder had before.
+   */
   constructor(
     private readonly parts: GuardParts,
     commitCounter: number,
@@ -34,15 +45,16 @@ export class Guards {
     this.#validFrom = new Float64Array(PARTITIONS).fill(commitCounter);
   }
 
-  /** Refuses from now on all guards for these partitions that coordinators may have sent so far. */
+  /** Invalidates all guards for these partitions that coordinators may have sent so far. */
   expire(partitions: PartitionSet, commitCounter: number): void {
     for (const partition of partitionsIn(partitions))
       this.#validFrom[partition] = commitCounter + 1;
   }
 
   /**
-   * Refuses the call unless its guard holds. The refusal names the ballot of a competing round, or
-   * the call's own ballot if there is none. The caller must still check promises and horizons.
+   * Returns a rejection unless the guard is met. `current` is the key's current record or header.
+   * The rejection carries the ballot of a competing round, or the call's own ballot if there is
+   * none. The caller must still check promises and tombstone GC horizons.
    */
   check(
     call: ApplyCall,
@@ -61,12 +73,18 @@ export class Guards {
     return this.parts.promises.checkWrite(call, holds) ?? preempted(copyOfVersion(newest));
   }
 
+  /**
+   * Returns whether this replica's promise would have left the coordinator's proposal unchanged.
+   */
   #completesPromises(call: ApplyCall, guard: AcceptGuard, holds: Uint8Array | undefined): boolean {
     const { committed } = this.parts.horizons.of(partitionOf(call.keyHash));
     return this.#isValid(guard, call.keyHash) && isProposalUnchanged(guard, holds, committed);
   }
 
-  /** This replica counts for the decision under the same rules as if it answered a call about it. */
+  /**
+   * Returns whether this replica has accepted the decision, by the same rules as a direct call
+   * about it.
+   */
   #completesDecision(
     { placementVersion }: ApplyCall,
     guard: AcceptGuard,

@@ -4,7 +4,7 @@ import { decodeRecord, isPlainRecord, isTombstone } from '../../core/records/rec
 import { compareVersions, type Version } from '../../core/records/version.js';
 import type { Clock } from '../../io/ports/clock.js';
 
-/** The most locks that are remembered. Each takes about 300 bytes. */
+/** The maximum number of tracked locks. Each takes about 300 bytes. */
 const MAX_LOCKS = 16_384;
 /** Ages are sent in 32 bits, which is 49 days. */
 const MAX_AGE_MS = 0xffff_ffff;
@@ -12,26 +12,27 @@ const MAX_AGE_MS = 0xffff_ffff;
 interface HeldLock {
   /** The version of the lock's last change. */
   readonly changed: Version;
-  /** On the monotonic clock. */
+  /** When this replica stored that change, on the monotonic clock. */
   readonly sinceMs: number;
 }
 
 /**
- * How long ago each lock was last changed.
+ * Tracks how long ago each client lock (a key with a lock value) last changed on this replica. The
+ * age is sent with the responses to Paxos accepts.
  *
- * The holder of a lock renews it by changing its record. If the record has not changed for the
- * lock's time to live, another client may take the lock over (client/locks/lease.ts). A client that
- * has just started cannot know how long that was, but the replicas can: they remember when the last
- * change arrived.
+ * A lock's holder renews it by changing its record. If the record has not changed for the lock's
+ * time to live, another client may take the lock over (client/locks/lease.ts). A client that has
+ * just started cannot know how long that has been, but the replicas remember when the last change
+ * arrived.
  *
- * An age must never be too high, or a lock could have two holders. If it is too low, a client
- * only waits longer than needed. So the age counts from when this replica stored the change, not
- * from when others did. A LINEARIZABLE read may store the same lock under a new version; that is
- * no change.
+ * An age must never be too high, or a lock could have two holders. If it is too low, a client only
+ * waits longer than necessary. The age therefore counts from when this replica stored the change,
+ * not from when others did. A LINEARIZABLE read may store the same lock under a new version, which
+ * does not count as a change.
  *
- * A lock that is not remembered has been on disk since {@link #othersSinceMs} at the latest. That
- * is the start of this process, or the time of the newest lock that had to make room. For this to
- * hold, every lock that a round stores must be reported here.
+ * An untracked lock has been on disk since {@link #untrackedSinceMs} at the latest. That is the
+ * start of this process, or the time of the newest evicted lock. For this to hold, every lock that
+ * a Paxos round stores must be reported here.
  */
 export class LockAges {
   /** By key. */
@@ -46,11 +47,11 @@ export class LockAges {
   }
 
   /**
-   * `record` is on disk now. Returns the age of its last change in whole ms; undefined if it is
-   * no lock or was changed just now.
+   * Reports that `record` is now on disk. Returns the age of its last change in whole ms, or
+   * undefined if it is not a lock or has only just changed.
    */
   stored(key: Uint8Array, record: Uint8Array): number | undefined {
-    // Locks are written by rounds only, and nearly all records are plain.
+    // Fast path: only Paxos rounds write locks, and nearly all records come from plain writes.
     if (isPlainRecord(record)) return undefined;
     if (isTombstone(record)) {
       if (this.#locks.size > 0) this.#locks.delete(latin1Of(key));
@@ -66,14 +67,16 @@ export class LockAges {
     return undefined;
   }
 
-  /** The age that {@link stored} would return for a proposed record, or 0. */
+  /** Returns the age that {@link onStored} would return for a proposed record, or 0. */
   peek(key: Uint8Array, record: Uint8Array): number {
     const held = this.#locks.size === 0 ? undefined : this.#locks.get(latin1Of(key));
     const changed = held && changeOfLock(record);
     return held && changed && compareVersions(held.changed, changed) === 0 ? this.#ageOf(held) : 0;
   }
 
-  /** `record` was read while no batch was being written. The next round may store it again. */
+  /**
+   * Starts tracking a lock that was read between batches, since the next round may store it again.
+   */
   found(key: Uint8Array, record: Uint8Array): void {
     const changed = isPlainRecord(record) ? undefined : changeOfLock(record);
     if (changed === undefined) return;
@@ -93,7 +96,7 @@ export class LockAges {
   }
 
   #remember(name: string, lock: HeldLock): void {
-    // Deleted first, so that the Map stays in the order of changes.
+    // Delete first, so that the Map stays ordered by time of change.
     this.#locks.delete(name);
     this.#locks.set(name, lock);
     if (this.#locks.size <= this.maxLocks) return;
@@ -103,6 +106,7 @@ export class LockAges {
   }
 }
 
+/** Returns the version of the lock's last change, or undefined if the record is not a lock. */
 function changeOfLock(record: Uint8Array): Version | undefined {
   const fields = decodeRecord(record);
   if (fields === undefined || fields.tombstone || !isLockValue(fields.value)) return undefined;

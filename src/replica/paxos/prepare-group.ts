@@ -9,20 +9,25 @@ import type { KnownRecords } from '../commit/known-records.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
 
-/** Stands for a record that is damaged on disk. */
+/** A sentinel for a record that is corrupt on disk. */
 const DAMAGED = new Uint8Array(0);
 
 /**
- * The prepares of one group commit. They are decided after its writes. So a promise is answered
- * with the record that will be on disk with it, and all later writes are checked against the
- * promise.
+ * The Paxos prepare calls of one group commit. ../commit/group-commit.ts calls `lookUp` and
+ * `decide`, syncs the batch, and then calls `respond` or `respondWithFailure`.
+ *
+ * Prepares are decided after the group's writes. A promise is therefore returned with the record
+ * that will be on disk along with it, and all later writes are checked against the promise.
  */
 export class PrepareGroup {
-  /** What is on disk for each call: the record, or the header that the coordinator knows. */
+  /**
+   * For each call, the record on disk, or just `call.known` if the coordinator has that record
+   * already.
+   */
   readonly #found: Lookup[] = [];
   readonly #answers: PrepareAnswer[] = [];
 
-  // Parallel arrays, so that nothing is allocated for a call.
+  // The arrays are parallel, so that nothing is allocated per call.
   readonly #calls: PrepareCall[] = [];
   readonly #slots: number[] = [];
 
@@ -35,7 +40,7 @@ export class PrepareGroup {
     this.#slots.push(slot);
   }
 
-  /** Looks up what is on disk. No batch may be in progress. */
+  /** Looks up each key's current record, in memory if possible. No batch may be in flight. */
   async lookUp(store: Store, known: KnownRecords): Promise<void> {
     const keys: Uint8Array[] = [];
     const indexes: number[] = [];
@@ -78,7 +83,7 @@ export class PrepareGroup {
     }
   }
 
-  /** The promises are on disk. */
+  /** Responds to all calls once the promises are on disk. */
   answer(): void {
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as PrepareCall;
@@ -86,7 +91,7 @@ export class PrepareGroup {
     }
   }
 
-  /** The promises may not be on disk. */
+  /** Responds to all calls after a failed write, when the promises may not be on disk. */
   answerFailure(failure: ReplicaFailure): void {
     for (const [i, call] of this.#calls.entries()) {
       const answer = this.#answers[i];
@@ -95,7 +100,10 @@ export class PrepareGroup {
     }
   }
 
-  /** The round may store the same lock again. That must not make the lock look new. */
+  /**
+   * If the key is a client's lock, tracks its age. The round may store the same lock again, which
+   * must not make it look renewed.
+   */
   #noteLock({ key, known }: PrepareCall, found: Lookup, { lockAges }: KnownRecords): void {
     if (found !== undefined && found !== known && !(found instanceof StoreError)) {
       lockAges.found(key, found);

@@ -1,15 +1,19 @@
+// Persists the Paxos promises that promised-ballots.ts holds in memory. An *entry* is one LevelDB
+// value that contains many promises. The group commit calls `write` for each batch, and `onSynced`
+// once the batch is on disk.
+
 import type { StoreBatch } from '../../io/ports/store.js';
 import { promisesKey } from '../store/layout.js';
 import { sealPromises, type StoredPromise } from './stored-promises.js';
 
-/** The newest entries are not rewritten, because most of their promises end soon. */
+/** This many of the newest entries are never compacted, because most of their promises end soon. */
 export const RECENT_ENTRIES = 16;
 const MAX_PER_ENTRY = 1_024;
 
-/** A promise in memory, and where it is on disk. */
+/** A promise in memory, with its location on disk. */
 export interface TrackedPromise extends StoredPromise {
   readonly isInDoubt: boolean;
-  /** The entry that is known to have it on disk, perhaps with an earlier ballot. */
+  /** The entry that is known to hold the promise on disk, perhaps with an earlier ballot. */
   entry: PromiseEntry | undefined;
   /** Whether the promise must be written with the next batch. */
   isDue: boolean;
@@ -26,26 +30,24 @@ interface PromiseEntry {
   /** How many of its promises are live: they have not ended, and no later entry has them. */
   live: number;
   /**
-   * Whether it may be rewritten when fewer than half of its promises are live: it is not among
-   * the newest, and its live promises are not due already.
+   * Whether the entry may be compacted once fewer than half of its promises are live. False while
+   * it is among the newest, or once its live promises are due to be rewritten.
    */
   mayCompact: boolean;
 }
 
 /**
- * Keeps the promises on disk in step with those in memory.
+ * Deleting each promise when it ends would double the number of writes. All promises of one group
+ * commit therefore share an entry, which is deleted when none of them is *live*: each has either
+ * ended or moved to a later entry.
  *
- * A delete for each promise that ends would double the writes. So all promises of one group
- * commit share an entry, which is deleted when none of them is live: each has ended or is in a
- * later entry.
+ * One live promise could keep a large entry forever. So when fewer than half of an entry's promises
+ * are live, the next batch rewrites them, unless the entry is among the newest. The disk thus holds
+ * at most twice the live promises, plus the entries of a few commits.
  *
- * One live promise could keep a large entry for ever. So when fewer than half of the promises of
- * an entry are live, these are written again in the next batch. Only the newest entries are
- * spared. So the disk has at most twice the live promises, and the entries of a few commits.
- *
- * Nothing counts as written or deleted before {@link written} is called. If that call does not
- * come, the batch may be on disk or not. The next batch then writes its promises again, and
- * deletes its entries. So the outcome is right in both cases.
+ * Nothing counts as written or deleted until {@link onSynced} is called. Without that call, the
+ * batch may or may not be on disk. The next batch then rewrites its promises and deletes its
+ * entries, which is correct in both cases.
  */
 export class PromiseEntries {
   #nextNumber = 0;
@@ -57,12 +59,15 @@ export class PromiseEntries {
   #deleting: PromiseEntry[] = [];
   readonly #recent: PromiseEntry[] = [];
 
-  /** Whether a promise, or its last ballot, must be written before its coordinator is told. */
+  /** Whether a new or changed promise must be written before its coordinator gets a response. */
   get hasDue(): boolean {
     return this.#due.length > 0;
   }
 
-  /** An entry found at the start, with its live promises. Call this in the order of the numbers. */
+  /**
+   * Registers an entry loaded at startup, with its live promises. Call this in ascending `number`
+   * order.
+   */
   found(number: number, size: number, promises: readonly TrackedPromise[]): void {
     this.#nextNumber = number + 1;
     const entry: PromiseEntry = { number, size, promises, live: 0, mayCompact: true };
@@ -70,22 +75,22 @@ export class PromiseEntries {
     this.#compact(entry);
   }
 
-  /** The promise is new or has changed. */
+  /** Schedules a new or changed promise for the next batch. */
   changed(promise: TrackedPromise): void {
     if (promise.isDue) return;
     promise.isDue = true;
     this.#due.push(promise);
   }
 
-  /** The promise has ended, by a record or horizon that is on disk. */
+  /** Records that a record or a tombstone GC horizon on disk has ended the promise. */
   ended(promise: TrackedPromise): void {
     promise.hasEnded = true;
     this.#release(promise);
   }
 
   /**
-   * Adds new promises to the batch, and deletes entries that are no longer needed. All of it is
-   * noted before the batch is changed: if the batch throws, the next call repeats it.
+   * Adds the due promises to the batch, and deletes obsolete entries. The bookkeeping is done
+   * before the batch is touched, so that the next call repeats the work if the batch throws.
    */
   write(batch: StoreBatch): void {
     this.#retryLastBatch();
@@ -101,7 +106,7 @@ export class PromiseEntries {
     for (const { number } of this.#deleting) batch.del(promisesKey(number));
   }
 
-  /** The batch is on disk. */
+  /** Reports that the batch from the last {@link write} is on disk. */
   written(): void {
     for (const entry of this.#writing) {
       this.#adopt(entry);
@@ -116,7 +121,10 @@ export class PromiseEntries {
     }
   }
 
-  /** The last batch may be on disk or not. Write its promises again, and delete its entries. */
+  /**
+   * If the last batch was not confirmed, schedules its promises again, and its entries for
+   * deletion.
+   */
   #retryLastBatch(): void {
     for (const entry of this.#writing) {
       for (const promise of entry.promises) this.changed(promise);
@@ -138,7 +146,7 @@ export class PromiseEntries {
     this.#writing.push({ number, size: promises.length, promises, live: 0, mayCompact: false });
   }
 
-  /** The entry is on disk, and is the latest one. Its promises move to it from earlier entries. */
+  /** Moves the promises of the latest entry on disk to it, from any earlier entries. */
   #adopt(entry: PromiseEntry): void {
     for (const promise of entry.promises) {
       if (promise.hasEnded) continue;
@@ -149,6 +157,7 @@ export class PromiseEntries {
     if (entry.live === 0) this.#obsolete.push(entry);
   }
 
+  /** Detaches the promise from its entry, which may then be deleted or compacted. */
   #release(promise: TrackedPromise): void {
     const { entry } = promise;
     if (entry === undefined) return;

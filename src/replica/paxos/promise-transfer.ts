@@ -21,7 +21,12 @@ import type { OpenRecords } from './open-records.js';
 const MAX_PAGE_KEYS = 2_048;
 const MAX_PAGE_BYTES = 192 * 1024;
 
-/** Copies promises between replicas, for a rebuild or the repair of a damaged record. */
+/**
+ * Copies Paxos promises between replicas. A replica that has lost data, or has a corrupt record,
+ * must recover the promises that it may have made before it votes again. This class serves the
+ * `promises` RPC, which lists this replica's promises, and installs the promises that were fetched
+ * from others.
+ */
 export class PromiseTransfer {
   readonly #promises: PromisedBallots;
 
@@ -39,9 +44,10 @@ export class PromiseTransfer {
   }
 
   /**
-   * The replica that asks may have lost a vote on which a delayed guard relies (core/paxos/guard.ts).
-   * Afterwards, every guarded accept that has been sent so far is either on disk, where that replica
-   * will find it, or will be refused. This fails if a failed sync may have stored one.
+   * Invalidates the guarded accepts in flight. Such an accept relies on other replicas' votes
+   * (core/paxos/guard.ts), and the requesting replica may have lost one of those. Afterwards, every
+   * guarded accept sent so far is either on disk, where that replica will find it, or will be
+   * rejected. Returns a failure if a failed sync may have stored one.
    */
   async #expireGuards(partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
     const { commit } = this;
@@ -65,8 +71,8 @@ export class PromiseTransfer {
   }
 
   /**
-   * The replica has lost data. It accepts every copy until it {@link adopt}s promises. On disk
-   * its promises stay as they are.
+   * Stops enforcing promises after a data loss, so that the replica accepts every copied record
+   * until {@link adopt} is called. The promises on disk are unchanged.
    */
   setAside(partitions?: PartitionSet): void {
     this.#promises.setAside(partitions);
@@ -74,9 +80,10 @@ export class PromiseTransfer {
 
   /**
    * Enforces these promises from now on, together with the replica's own. They are durable when
-   * this resolves. A promise is dropped if the record on disk has reached its ballot. A lower record
-   * may have been copied in spite of the promise, so it is marked as in doubt, unless `mayDoubt` is
-   * false for its partition. Rejects with a KvError.
+   * this resolves. A promise is dropped if the record on disk has reached its ballot. A lower
+   * record may have been copied in despite the promise. It is therefore marked as in doubt
+   * (unreadable until a new Paxos round), unless `mayDoubt` returns false for its partition.
+   * Rejects with a KvError.
    */
   async adopt(
     adopted: readonly StoredPromise[],
@@ -101,7 +108,10 @@ export class PromiseTransfer {
     await this.keep(kept);
   }
 
-  /** Makes these promises. They are durable when this resolves. Rejects with a KvError. */
+  /**
+   * Installs these promises unconditionally. They are durable when this resolves. Rejects with a
+   * KvError.
+   */
   async keep(kept: readonly StoredPromise[]): Promise<void> {
     for (const { key, ballot, isInDoubt } of kept) {
       const keyHash = hash32(key);

@@ -1,3 +1,9 @@
+// The replica's state as a Paxos acceptor: the highest ballot that it has promised for each key.
+// The group commit checks every prepare and every write against it.
+//
+// A record's version is also its ballot. A *copy* is a record replicated by a hint, repair or
+// rebuild. A *ballot lease* in a record reserves the key's next ballots for one coordinator.
+
 import { invariant } from '../../core/invariant.js';
 import { latin1Of, NO_BYTES } from '../../core/bytes.js';
 import { HashChains, type Chained } from '../../core/hash-chains.js';
@@ -27,7 +33,7 @@ import { refused } from '../failure.js';
 import { PromiseEntries, type TrackedPromise } from './promise-entries.js';
 import type { StoredEntry, StoredPromise } from './stored-promises.js';
 
-/** The most keys with a promise. Each takes 600 to 800 bytes of memory. */
+/** The maximum number of keys with a promise. Each takes 600 to 800 bytes of memory. */
 const MAX_PROMISES = 262_144;
 const MAX_REFUSED_COPIES = 10_000;
 
@@ -37,43 +43,42 @@ const OVERLOADED = refused(
 );
 
 /**
- * Says why a ballot is refused; undefined if it is not. `nearMs` is the highest wall time that a
- * ballot or record of its key has had on any replica that the coordinator knows of.
+ * Returns a rejection if the ballot is too far ahead of the clock. `highestKnownMs` is the highest
+ * wall time of any ballot or record of its key, on any replica that the coordinator knows of.
  */
 type CheckBallot = (ballot: Uint8Array, nearMs: number) => ReplicaFailure | undefined;
 
 interface Promised extends Chained<Promised>, TrackedPromise {
   /** 16 bytes. */
   ballot: Uint8Array;
-  /** Whether the next call of {@link PromisedBallots.unsettled} reports the key. */
+  /** Whether the next call of {@link PromisedBallots.collectUnsettled} reports the key. */
   isStale: boolean;
-  /** The record on disk may have been copied in spite of the promise: see `doubt`. */
+  /** Whether the record on disk may have been copied in despite the promise: see `markInDoubt`. */
   isInDoubt: boolean;
 }
 
 /**
- * The ballots that this replica has promised, for rounds that have not stored their record yet or
- * were given up.
+ * Holds the promises for rounds that have not stored their record yet, or were abandoned.
  *
- * A promise made and forgotten could let two rounds succeed that do not know of each other. So
- * memory enforces each promise at once, and it is on disk before the coordinator is told
- * (promise-entries.ts). A promise ends when a record at or above its ballot is on disk, or a
+ * A forgotten promise could let two rounds succeed without knowing of each other. Each promise is
+ * therefore enforced in memory at once, and is on disk before the coordinator gets its response
+ * (promise-entries.ts). A promise ends when a record at or above its ballot is on disk, or when the
  * tombstone GC horizon has passed it.
  *
- * A promise that has ended may stay on disk for a while. A restart drops it if the record on disk
- * proves that it has ended, and keeps it if the record is damaged. That is safe: a promise only
- * ever refuses, and the next round of the key ends it.
+ * An ended promise may stay on disk for a while. A restart drops it if the record on disk proves
+ * that it has ended, and keeps it if that record is corrupt. This is safe, because a promise can
+ * only cause rejections, and the key's next round ends it.
  *
- * Each record on disk also acts as a promise of its own version, and a leased one as a promise of
- * more (core/paxos/ballot-lease.ts). So this map is usually empty, and costs a plain write one
+ * Each record on disk also acts as a promise of its own version, or of all ballots in its lease
+ * (core/paxos/ballot-lease.ts). The map is therefore usually empty, and costs a plain write one
  * lookup.
  */
 export class PromisedBallots {
   readonly #promised = new HashChains<Promised>();
   readonly #doubted = new Set<Promised>();
-  /** The promises as the disk has them. The group commit writes these entries. */
+  /** The on-disk form of the promises, which the group commit writes. */
   readonly entries = new PromiseEntries();
-  /** Keys of which a copy was refused because of a ballot lease, by the key as text. */
+  /** The keys for which a ballot lease has caused a copy to be rejected, by the key as a string. */
   readonly #refusedCopies = new Map<string, UnsettledKey>();
 
   /** The partitions whose promises are enforced. */
@@ -97,13 +102,16 @@ export class PromisedBallots {
     return this.#doubted.size > 0;
   }
 
-  /** The promised ballot, 16 bytes, read only; undefined if only the record acts as a promise. */
+  /**
+   * Returns the promised ballot (16 bytes, read-only), or undefined if only the record acts as a
+   * promise.
+   */
   of(key: Uint8Array, keyHash: number): Uint8Array | undefined {
     if (this.#promised.size === 0) return undefined;
     return this.#find(key, keyHash)?.ballot;
   }
 
-  /** All promises of these partitions for keys after `after`, in the order of keys. */
+  /** Returns the promises in these partitions for keys after `after`, in key order. */
   sorted(partitions: PartitionSet, after: Uint8Array): readonly StoredPromise[] {
     return [...this.#promised]
       .filter(({ keyHash }) => hasPartition(partitions, partitionOf(keyHash)))
@@ -120,17 +128,20 @@ export class PromisedBallots {
     for (const partition of partitionsIn(partitions)) addPartition(this.#enforced, partition);
   }
 
-  /** The node is no replica of these partitions, so no round will end their promises. */
+  /**
+   * Ends all promises in partitions that this node no longer replicates, since no round will end
+   * them.
+   */
   giveUp(partitions: PartitionSet): void {
     this.#endAll((one) => hasPartition(partitions, partitionOf(one.keyHash)));
   }
 
   /**
-   * Marks the record of the key as in doubt. In a rebuild or a repair, a replica accepts copies
-   * below ballots that it has promised. It never accepted these records in a round, so a round
-   * that trusted the promise may have missed them. So the replica must not count among those
-   * that hold the record. This lasts, over restarts too, until it stores a record at or above the
-   * promise; a round will write one.
+   * Marks the key's record as *in doubt*. During a rebuild or repair, a replica accepts copies
+   * below ballots that it has promised. It never accepted those records through Paxos, so a round
+   * that relied on the promise may have missed them. The replica must therefore not count as
+   * holding the record. This lasts, even across restarts, until a round stores a record at or above
+   * the promise.
    */
   doubt(key: Uint8Array, keyHash: number): void {
     const promised = this.#find(key, keyHash);
@@ -142,7 +153,7 @@ export class PromisedBallots {
     this.entries.changed(promised);
   }
 
-  /** Refuses to answer for a key whose record is in doubt. */
+  /** Returns a rejection if the key's record is in doubt. */
   checkNotInDoubt(call: Pick<HeldKey, 'key' | 'keyHash'>): ReplicaFailure | undefined {
     if (this.#promised.size === 0 || !hasPartition(this.#enforced, partitionOf(call.keyHash)))
       return undefined;
@@ -151,8 +162,8 @@ export class PromisedBallots {
   }
 
   /**
-   * The record is newer than `holds`, the record or header on disk. Returns why it must be refused
-   * nevertheless; undefined if it may be stored.
+   * Checks a record that is newer than `current`, the record or header on disk. Returns a rejection
+   * if a promise, a transaction's intent or a ballot lease forbids storing it.
    */
   checkWrite(call: ApplyCall, holds: Uint8Array | undefined): ReplicaFailure | undefined {
     if (!hasPartition(this.#enforced, partitionOf(call.keyHash))) return undefined;
@@ -160,7 +171,8 @@ export class PromisedBallots {
     const ballot = this.of(call.key, call.keyHash);
     if (ballot !== undefined && isBelow(record, ballot)) return preempted(ballot);
     if (holds === undefined) return undefined;
-    // The write would change what a transaction has checked. It is retried as a round, which waits.
+    // A plain write would change what a transaction has checked. The rejection makes the
+    // coordinator retry it as a Paxos round, which waits for the transaction.
     if (hasIntent(holds) && isPlainRecord(record)) return preempted(copyOfVersion(record));
     if (!leaseRefuses(holds, record)) return undefined;
     const above = lastOfLease(holds);
@@ -172,9 +184,9 @@ export class PromisedBallots {
   }
 
   /**
-   * Keys whose replicas only a round can make equal: those of which a copy was refused, and those
-   * whose round was abandoned, as their promise has not changed since the last call. A key may be
-   * returned again until a round has run.
+   * Returns up to `limit` keys whose replicas can only converge through a new round: those with a
+   * rejected copy, and those whose round seems abandoned because their promise has not changed
+   * since the last call. A key may be returned repeatedly until a round has run.
    */
   unsettled(most: number): readonly UnsettledKey[] {
     const keys: UnsettledKey[] = [];
@@ -191,8 +203,9 @@ export class PromisedBallots {
   }
 
   /**
-   * Promises the ballot, unless an earlier promise, the record on disk or a horizon is above it.
-   * It is enforced from now on. The coordinator is told when it is on disk.
+   * Promises the ballot, unless an earlier promise, the record on disk or the tombstone GC horizon
+   * is at or above it. The promise is enforced at once, but the coordinator gets its response only
+   * once it is on disk.
    */
   prepare(
     call: PrepareCall,
@@ -220,7 +233,7 @@ export class PromisedBallots {
     return undefined;
   }
 
-  /** Promises at least this ballot, whatever record is on disk. Copies its arguments. */
+  /** Promises at least this ballot, regardless of the record on disk. Copies its arguments. */
   raise(key: Uint8Array, keyHash: number, ballot: Uint8Array): void {
     const known = this.#find(key, keyHash);
     if (known === undefined) this.#setBallot(this.#add(key, keyHash), ballot);
@@ -229,14 +242,17 @@ export class PromisedBallots {
     }
   }
 
-  /** The record is on disk. A promise at or below its version has ended. */
+  /** Ends the key's promise if `record`, which is now on disk, has reached its ballot. */
   clearUpTo({ key, keyHash }: HeldKey, record: Uint8Array): void {
     if (this.#promised.size === 0) return;
     const promised = this.#find(key, keyHash);
     if (promised !== undefined && !isBelow(record, promised.ballot)) this.#end(promised);
   }
 
-  /** The horizon is on disk and refuses all ballots up to it, so their promises have ended. */
+  /**
+   * Ends the promises up to a tombstone GC horizon that is on disk, and rejects those ballots
+   * itself.
+   */
   drop(partition: number, horizon: Uint8Array): void {
     this.#endAll(
       (one) => partitionOf(one.keyHash) === partition && compareHorizons(one.ballot, horizon) <= 0,
@@ -247,7 +263,7 @@ export class PromisedBallots {
     for (const one of [...this.#promised].filter(hasEnded)) this.#end(one);
   }
 
-  /** Undefined if an earlier entry has a higher ballot. */
+  /** Restores a promise from disk. Returns undefined if an earlier entry has a higher ballot. */
   #load({ key, ballot, isInDoubt }: StoredPromise): Promised | undefined {
     const keyHash = hash32(key);
     const known = this.#find(key, keyHash);
@@ -271,7 +287,7 @@ export class PromisedBallots {
     return one;
   }
 
-  /** The caller sets the ballot. */
+  /** Adds a promise without a ballot, which the caller must set. */
   #add(key: Uint8Array, keyHash: number): Promised {
     const promised: Promised = {
       key: new Uint8Array(key),
@@ -302,6 +318,7 @@ export class PromisedBallots {
   }
 }
 
+/** A key that needs a new Paxos round before its replicas can converge. */
 export interface UnsettledKey {
   readonly key: Uint8Array;
   /** 16 bytes. A round must have a ballot above this to succeed on this replica. */
@@ -320,13 +337,16 @@ function wallOf(ballot: Uint8Array | undefined): number {
   return ballot === undefined || ballot.length === 0 ? 0 : readWallMs(ballot, 0);
 }
 
-/** Ballots of other coordinators must begin after this wall time: the record's, or its lease's. */
+/**
+ * Returns the wall time that other coordinators' ballots must exceed: the record's, or its lease's
+ * end.
+ */
 function reservedUntilMs(holds: Uint8Array | undefined): number {
   if (holds === undefined) return 0;
   return isLeased(holds) ? leasedUntilMs(holds) : readWallMs(holds, VERSION_AT);
 }
 
-/** The refusal of a write or ballot. The next ballot must be above `promised`. */
+/** Builds the rejection of a write or prepare. The next ballot must be above `promised`. */
 export function preempted(promised: Uint8Array): ReplicaFailure {
   return {
     kind: 'refused',

@@ -1,3 +1,7 @@
+// The on-disk format of Paxos promises, and their loading at startup. Promises are stored in
+// numbered, checksummed *entries*, each of which holds promises from one group commit
+// (promise-entries.ts).
+
 import { KvError } from '../../core/errors.js';
 import { compareHorizons, type HorizonState } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -9,34 +13,34 @@ import { ALL_PROMISES, numberOfPromises, promisesKey, recordKey } from '../store
 import { lookUp, type Lookup } from '../store/lookup.js';
 import { seal, unseal } from '../store/meta.js';
 
-// A promise in an entry: in doubt or not (1 byte), ballot, length of the key (2 bytes), key.
+// The layout of a promise in an entry: in-doubt flag (1 byte), ballot, key length (2 bytes), key.
 const BALLOT_AT = 1;
 const LENGTH_AT = BALLOT_AT + VERSION_BYTES;
 const KEY_AT = LENGTH_AT + 2;
 
 const ENTRIES_AT_ONCE = 16;
-/** Whole records are read for these keys. */
+/** This is small, because whole records are read for these keys. */
 const KEYS_AT_ONCE = 64;
 
 export interface StoredPromise {
   readonly key: Uint8Array;
   /** 16 bytes. */
   readonly ballot: Uint8Array;
-  /** Whether the record on disk is in doubt (see `PromisedBallots.doubt`). Absent: no. */
+  /** Whether the key's record is in doubt (see `PromisedBallots.markInDoubt`). Default: false. */
   readonly isInDoubt?: boolean;
 }
 
 /** An entry that was found on disk. */
 export interface StoredEntry {
-  /** Entries are numbered in the order in which they are written, over restarts too. */
+  /** Entries are numbered in the order in which they are written, across restarts. */
   readonly number: number;
-  /** How many promises it has. */
+  /** The number of promises in the entry, including those that have ended. */
   readonly size: number;
-  /** The promises that may still refuse something. */
+  /** The promises that have not ended. */
   readonly promises: readonly StoredPromise[];
 }
 
-/** The bytes of the entry `number` with these promises. */
+/** Encodes these promises, with a checksum, as the value of entry `number`. */
 export function sealPromises(number: number, promises: readonly StoredPromise[]): Uint8Array {
   let length = 0;
   for (const { key } of promises) length += KEY_AT + key.length;
@@ -53,8 +57,8 @@ export function sealPromises(number: number, promises: readonly StoredPromise[])
 }
 
 /**
- * Reads the entries on disk, in the order of their numbers. Leaves out promises that have ended,
- * because the record on disk or the committed horizon is at or above their ballot. Rejects with
+ * Reads all entries in the order of their numbers. Omits the promises that have ended, because the
+ * record on disk or the committed tombstone GC horizon is at or above their ballot. Rejects with
  * STORE_FAILED if an entry fails its checksum.
  */
 export async function loadPromises(

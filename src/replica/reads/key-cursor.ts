@@ -1,3 +1,6 @@
+// A LevelDB cursor that lists the keys of a range without their records. Scans use it when the
+// in-memory key index can supply the rest of what they need.
+
 import { compareKeys } from '../../core/scans/key-range.js';
 import type { Store, StoreCursor } from '../../io/ports/store.js';
 import type { KeyIndex } from '../cache/key-index.js';
@@ -5,13 +8,13 @@ import type { KeyRange } from '../cache/sorted-keys.js';
 import { recordRange, userKeyOf } from '../store/layout.js';
 
 /**
- * LevelDB passes over the values even if it returns only keys, and cannot stop by their size. So a
- * read asks for as many keys as would fit these bounds if each record were the largest of the store.
+ * LevelDB reads through the values even if it returns only keys, and cannot stop by their size.
+ * Each read therefore requests only as many keys as would fit in a byte budget if every record were
+ * the store's largest. The budget doubles with each read, between these bounds.
  */
 const FIRST_READ_BYTES = 2 * 1024 * 1024;
 const MAX_READ_BYTES = 64 * 1024 * 1024;
 
-/** Reads the keys of a range from the store, without their records. */
 export class KeyCursor {
   readonly #cursor: StoreCursor;
   readonly #direction: 1 | -1;
@@ -35,8 +38,9 @@ export class KeyCursor {
   }
 
   /**
-   * Up to `count` keys, and none at the end. Undefined if they are out of order: damage can turn one
-   * key into another that the index has, and only the record's checksum tells which.
+   * Returns up to `count` keys, or an empty array at the end. Returns undefined if the keys are out
+   * of order: corruption can turn one key into another that the index has, and only the record's
+   * checksum could tell them apart.
    */
   async next(count: number): Promise<Uint8Array[] | undefined> {
     const fitting = Math.ceil(this.#readBytes / this.index.largest);

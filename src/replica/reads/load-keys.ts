@@ -1,3 +1,6 @@
+// Reads a block of keys from LevelDB into the sorted key cache (../cache/sorted-keys.ts).
+// range-scan.ts calls this when a scan starts in a range that is not cached.
+
 import { hash32 } from '../../core/records/hash.js';
 import { compareKeys, isBelow } from '../../core/scans/key-range.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
@@ -10,17 +13,19 @@ import { MAX_READ_BYTES } from './page-filler.js';
 /** The first read of a load is short, because the records may be large. */
 const FIRST_KEYS = 32;
 const GROWTH = 4;
-/** A load ends at either of these bounds. */
+/** A load stops when it reaches either of these limits. */
 const MAX_KEYS = 1_024;
 const MAX_BLOCK_BYTES = 64 * 1024;
-/** For later scans, a load reads at least this many keys, or over this many bytes of records. */
+/**
+ * For the sake of later scans, a load reads on until it has this many keys, or bytes of records.
+ */
 const READ_AHEAD_KEYS = 128;
 const READ_AHEAD_BYTES = 32 * 1024;
 
 /**
- * Loads a block of `known.sortedKeys` from the start of `range` on, with up to `wanted` of its keys,
- * or more by reading ahead. After a sign of damage it loads nothing, and leaves it to the page to
- * report the damage if that lies in its range.
+ * Loads a block that begins at the start of `range`, with up to `wanted` of the range's keys, or
+ * more by reading ahead. On any sign of corruption it loads nothing, and leaves it to the scan to
+ * report the corruption if that lies within its range.
  */
 export async function loadKeys(
   store: Store,
@@ -59,7 +64,7 @@ async function readKeys(
     for (const key of read) {
       if (key.length > MAX_KEY_BYTES) return undefined;
       const bytes = known.index.bytesOf(key);
-      // Such a key is garbled, or has just been removed.
+      // A key that the index knows to be absent is corrupt, or has just been removed.
       if (bytes === undefined && known.isAbsent(key, hash32(key))) return undefined;
       keys.push(key);
       keyBytes += key.length;

@@ -1,3 +1,7 @@
+// Builds one page of a replica's response to a range scan. Depending on the request, a page holds
+// whole records, their *heads*, or only a digest of them. A record's *header* is its digest, flags
+// and version. Its head is the header plus its expiry time and the version of its last change.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { invariant } from '../../core/invariant.js';
 import { KeyRecord } from '../../core/records/key-record.js';
@@ -11,7 +15,7 @@ import type { HorizonTable } from '../tombstones/horizon-table.js';
 import { roundedSize } from '../cache/key-index.js';
 import { rangeAfter, type KeyRange } from '../cache/sorted-keys.js';
 
-/** A page looks at `LOOKS_PER_ENTRY * limit + LOOKS_AT_LEAST` entries or fewer. */
+/** A page examines at most `EXAMINED_PER_ENTRY * limit + MIN_EXAMINED` keys. */
 const LOOKS_PER_ENTRY = 4;
 const LOOKS_AT_LEAST = 1_024;
 
@@ -23,16 +27,18 @@ const MIN_COPIES_BYTES = 4_000;
 const MAX_COPIES_BYTES = 64 * 1024;
 
 /**
- * Fills one page of a range. It is told of the keys one after the other, and decides what each
- * adds to the page, and when the page is full.
+ * Receives the keys of the range in scan order, and decides what each adds to the page and when the
+ * page is full.
  */
 export class PageFiller {
   readonly #entries: KeyRecord[] = [];
   readonly #digest: PageDigest | undefined;
   readonly #corrupt: Uint8Array[] = [];
-  /** Copied records share a buffer. A buffer for each would cost more than the copy. */
+  /**
+   * The buffer that copied records share. Allocating one per record would cost more than the copy.
+   */
   #copies = NO_BYTES;
-  /** Reading the `buffer` of an array calls into V8, so it is kept here. */
+  /** Caches `#copies.buffer`, because reading that property calls into V8. */
   #buffer: ArrayBufferLike | undefined;
   #copied = 0;
   #length = 0;
@@ -40,6 +46,7 @@ export class PageFiller {
   #bytes = 0;
   #readBytes = 0;
   #lastKey: Uint8Array | undefined;
+  /** How many more keys the page may examine, including those that it skips. */
   looksLeft: number;
 
   constructor(
@@ -56,29 +63,30 @@ export class PageFiller {
   }
 
   /**
-   * How many keys to read next: enough to fill the page if the same share of them is skipped as so
-   * far, and one more, which shows whether the range goes on.
+   * How many keys to read next: enough to fill the page if the same fraction is skipped as so far,
+   * plus one, which shows whether the range continues.
    */
   get keysWanted(): number {
     const looksPerEntry = (this.#looks + 1) / (this.#length + 1);
     return Math.min(Math.ceil((this.room + 1) * looksPerEntry), this.looksLeft);
   }
 
-  /** The range that has not been looked at yet, in user keys. */
+  /** The part of the range that has not been examined yet, in user keys. */
   get rest(): KeyRange {
     return this.#lastKey === undefined ? this.request : rangeAfter(this.request, this.#lastKey);
   }
 
-  /** The page looks at no further keys. */
+  /** Whether the page has reached its limit of records, or of examined keys. */
   get isFull(): boolean {
     return this.#length >= this.request.limit || this.looksLeft === 0;
   }
 
+  /** Returns whether the key belongs to one of the requested partitions. */
   covers(keyHash: number): boolean {
     return hasPartition(this.request.partitions, partitionOf(keyHash));
   }
 
-  /** The key adds nothing to the page. */
+  /** Counts the key as examined, without adding anything to the page. */
   pass(key: Uint8Array): void {
     this.#lastKey = key;
     this.#looks += 1;
@@ -90,7 +98,7 @@ export class PageFiller {
     this.pass(key);
   }
 
-  /** Whether the page returns values. If not, the index can answer for most keys. */
+  /** Whether the page returns values. If not, the key index can supply most entries. */
   get hasValues(): boolean {
     return this.#digest === undefined && this.request.whole.some((bits) => bits !== 0);
   }
@@ -100,10 +108,12 @@ export class PageFiller {
     return this.#digest === undefined && hasPartition(this.request.whole, partitionOf(keyHash));
   }
 
-  /** Whether this header can stand for its record, if the page does not need the value. */
+  /**
+   * Returns whether this header can substitute for its record, given that the value is not needed.
+   */
   acceptsHeader(keyHash: number, header: Uint8Array): boolean {
     if (this.#digest === undefined) return isHead(header);
-    // A horizon hides records that have expired, and a header does not say when that is.
+    // The tombstone GC horizon hides expired records, and a header lacks the expiry time.
     return (
       !hasExpiry(header) || !isAtOrBelow(header, this.horizons.of(partitionOf(keyHash)).committed)
     );
@@ -111,11 +121,13 @@ export class PageFiller {
 
   /**
    * Adds an intact record of a partition that the page covers, or a header that it accepts. If
-   * `isView`, the part that is kept is copied. So is a head, which would keep its whole record in
-   * memory. Returns false, and does not count the key as looked at, if there is no room.
+   * `isView`, the retained part is copied. A head is always copied, since it would keep its whole
+   * record in memory. Returns false, without counting the key as examined, if the record does not
+   * fit.
    *
-   * Records count with the rounded `size` that the index has for them. So a page ends at the same
-   * key whether it is made of records or of headers, which a comparison of digests requires.
+   * Records count with the rounded `size` that the index stores for them. A page thus ends at the
+   * same key whether it is built from records or from headers, which is necessary for comparing
+   * digests.
    */
   add(
     key: Uint8Array,
@@ -126,7 +138,8 @@ export class PageFiller {
   ): boolean {
     if (!this.horizons.hides(keyHash, record)) {
       const isWhole = hasPartition(this.request.whole, partitionOf(keyHash));
-      // A page of a snapshot ends where its whole records do. Heads beyond that are read in vain.
+      // A snapshot's page always counts whole records. The combined page ends where those do, so
+      // heads beyond that point would be read in vain.
       const counted = isWhole || this.request.momentMs !== undefined ? size : headBytes(record);
       const bytes = this.#bytes + key.length + counted;
       if (this.#length > 0 && bytes > this.request.maxBytes) return false;
@@ -158,20 +171,20 @@ export class PageFiller {
     return new Uint8Array(this.#buffer as ArrayBufferLike, offset, record.length);
   }
 
-  /** The range has no more keys. */
+  /** Returns the page for a range that has no more keys. */
   end(): ReplicaPage {
     const page: ReplicaPage = { kind: 'page', entries: this.#entries, corrupt: this.#corrupt };
     return this.#digest === undefined ? page : { digest: this.#digest.end(), ...page };
   }
 
   /**
-   * The range may have more keys. At least one has been looked at, because a page has room for
-   * one entry.
+   * Returns the page for a range that may have more keys, with the position to resume from. At
+   * least one key has been examined, because the first entry always fits.
    */
   stop(): ReplicaPage {
     const scannedTo = this.#lastKey;
-    // Without it the page would say that the range ends here, and the keys that follow would be
-    // missing.
+    // Without `scannedTo`, the page would say that the range ends here, and the remaining keys
+    // would be lost.
     invariant(scannedTo !== undefined, 'a page of a scan ended before it had looked at a key');
     return { scannedTo, ...this.end() };
   }

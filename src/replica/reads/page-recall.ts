@@ -1,3 +1,6 @@
+// Fills a scan page from memory, given the keys that come next. range-scan.ts tries this before it
+// falls back to iterating over the records in LevelDB.
+
 import { hash32 } from '../../core/records/hash.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import type { Store } from '../../io/ports/store.js';
@@ -6,24 +9,24 @@ import type { KnownRecords } from '../commit/known-records.js';
 import { recordKey } from '../store/layout.js';
 import type { PageFiller } from './page-filler.js';
 
-/** How many records that memory lacks are read by key at once. This bounds their memory. */
+/** The maximum number of uncached records in one batch of point reads. This bounds their memory. */
 const READS_AT_ONCE = 32;
 /**
- * A read by key costs twice as much as a step of a walk. So the page is walked if more than these
- * are missing, and more than one key in four.
+ * A point read costs twice as much as an iterator step. The scan therefore falls back to an
+ * iterator if more than this many records are missing, and they are more than one key in four.
  */
 const FEW_READS = 8;
 const KEYS_FOR_A_READ = 4;
 
-/** Records by their place among the keys. Undefined for a key that has none. */
+/** Records by the position of their key in the list. Undefined for a key that has no record. */
 type ReadRecords = ReadonlyMap<number, Uint8Array | undefined>;
 
 /**
- * Fills pages whose keys are known with what memory has for them: a header from the index where that
- * is enough, or else a cached record. A few missing records are read by key.
+ * Supplies each key's record header from the key index where that is enough, and otherwise its
+ * cached record. A few missing records are fetched with point reads.
  */
 export class PageRecall {
-  /** The header and the rounded size of the record that `#find` has found last. */
+  /** The header and the rounded size of the record that `#find` found last. */
   readonly #header = new Uint8Array(HEADER_BYTES);
   #size: number | undefined;
 
@@ -33,9 +36,10 @@ export class PageRecall {
   ) {}
 
   /**
-   * Adds `keys`, which must be the next ones of the page, until it is `full` or they are `exhausted`.
-   * After `missing`, a walk over the records of the store must continue the page. Records that are read
-   * stay in memory only if the page `isRepeated`.
+   * Adds `keys`, which must be the page's next keys, until the page is `full` or the keys are
+   * `exhausted`. After `missing`, the caller must continue the page with an iterator over the
+   * store. Records that are read are cached only if `isRepeated`, meaning that the same page was
+   * requested recently.
    */
   async fill(
     page: PageFiller,
@@ -54,7 +58,8 @@ export class PageRecall {
       const known = this.#find(page, key, keyHash);
       const size = known && this.#size;
       if (known === undefined && read?.has(place) !== true) {
-        // Reads by key trigger compactions, which is too high a price for values that are read once.
+        // Point reads trigger compactions, which is too high a price for values that are read only
+        // once.
         if (!isRepeated && page.needsValue(keyHash)) return 'missing';
         read = await this.#readMissing(page, keys, place, isRepeated);
         if (read === undefined) return 'missing';
@@ -66,7 +71,9 @@ export class PageRecall {
     return page.looksLeft === 0 ? 'full' : 'exhausted';
   }
 
-  /** The header if that is all the page needs, or else the cached record. Both are views. */
+  /**
+   * Returns the header if that is all the page needs, or else the cached record. Both are views.
+   */
   #find(page: PageFiller, key: Uint8Array, keyHash: number): Uint8Array | undefined {
     const header = this.#header;
     this.#size = this.known.copyHeader(key, keyHash, header);
@@ -76,8 +83,8 @@ export class PageRecall {
   }
 
   /**
-   * Reads the next records that memory lacks, beginning at `from`. Undefined if they are too many or
-   * too large, or one is damaged or unexpectedly gone.
+   * Reads the next uncached records, beginning at position `from`. Returns undefined if they are
+   * too many or too large, or if one is corrupt or unexpectedly absent.
    */
   async #readMissing(
     page: PageFiller,
@@ -104,7 +111,7 @@ export class PageRecall {
     for (const [i, at] of places.entries()) {
       const key = keys[at] as Uint8Array;
       const [keyHash, record] = [hash32(key), records[i]];
-      // The walk that takes over names the damaged key.
+      // The iterator that takes over will report the corrupt key.
       if (!known.confirms(key, keyHash, record, moment)) return undefined;
       read.set(at, record);
       if (record === undefined) {

@@ -1,3 +1,10 @@
+// Serves range scans on a replica, one page per call. A page is filled from the cheapest source
+// that has its data, and each source continues where the previous one stopped:
+//
+// 1. Cached sorted keys, with record headers from the key index, or cached records.
+// 2. A keys-only LevelDB iterator, with the rest from memory.
+// 3. A LevelDB iterator over whole records.
+
 import { KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
 import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
@@ -17,16 +24,16 @@ import { PageRecall } from './page-recall.js';
 import { MAX_RECORD_BYTES } from '../cache/record-ring.js';
 import { ScanQueue } from './scan-queue.js';
 
-/** Entries read at once. Between two reads the event loop runs, and the deadline is checked. */
+/** The entries per read. Between reads, the event loop runs and the deadline is checked. */
 const ENTRIES_AT_ONCE = 1_024;
 
 /**
- * How many recent pages are remembered. A power of two. A page that recurs less often would have
- * left the cache before its next use, so caching it would be wasted work.
+ * How many recent pages are tracked to detect repeats; a power of two. A page that recurs less
+ * often would be evicted from the cache before its next use, so caching it would be wasted work.
  */
 const PAGES = 256;
 
-/** Up to this many records are a lookup rather than a part of an export, so they are cached. */
+/** A page of up to this many records is a lookup rather than part of an export, so it is cached. */
 const SHORT_PAGE = 256;
 
 type FoundRecord = [key: Uint8Array, keyHash: number, record: Uint8Array];
@@ -35,16 +42,14 @@ type FoundRecord = [key: Uint8Array, keyHash: number, record: Uint8Array];
 type End = 'full' | 'end' | 'late';
 
 /**
- * Reads pages of ranges. A page ends after a bounded amount of work, even if it has found little:
- * a range may be full of keys of other partitions. The page then says how far it has come.
- *
- * A page takes its keys from memory if it can, and otherwise from the store. ../README.md lists the
- * sources, and says what is cached.
+ * A page ends after a bounded amount of work even if it has found little, because a range may be
+ * full of keys from partitions that were not requested. The page then reports how far it got.
+ * ../README.md describes what is cached.
  */
 export class RangeScans {
   readonly #queue: ScanQueue;
   readonly #recall: PageRecall;
-  /** For recent pages the hash of the key where they began, placed by its lowest bits. */
+  /** The hashes of the start keys of recent pages, indexed by their low bits. */
   readonly #recent = new Uint32Array(PAGES);
 
   constructor(
@@ -58,7 +63,7 @@ export class RangeScans {
     this.#recall = new PageRecall(store, known);
   }
 
-  /** Reads one page when it is its turn. */
+  /** Queues the request, and reads one page: from a backup snapshot if `momentMs` is set. */
   async page(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     const problem = checkScan(request);
     if (problem !== undefined) return refused('INVALID_ARGUMENT', problem);
@@ -73,7 +78,7 @@ export class RangeScans {
   async #pageAt(momentMs: number, request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
     const page = await this.known.snapshots?.page(momentMs, request);
     if (page?.kind === 'page' && page.corrupt.length > 0) {
-      // Only a present record can be repaired, and it may be intact by now.
+      // Only a current record can be repaired, and it may be intact by now, so check the live data.
       const now = await this.#page(request, deadlineMs);
       if (now.kind === 'page')
         for (const key of now.corrupt) this.known.foundCorrupt(key, hash32(key));
@@ -81,7 +86,7 @@ export class RangeScans {
     return page ?? refused('STALE', 'holds no snapshots');
   }
 
-  /** Starts no further page. Resolves when those in progress have ended. */
+  /** Rejects further pages, and resolves when those in flight have finished. */
   stop(): Promise<void> {
     this.known.snapshots?.letGoAll('it is stopping');
     return this.#queue.stop();
@@ -100,7 +105,10 @@ export class RangeScans {
     }
   }
 
-  /** Each source continues the page where the one before has stopped. */
+  /**
+   * Fills the page from each source in turn. A source returns 'no keys' if it lacks the next keys,
+   * and 'no records' if it has the keys but cannot supply their records.
+   */
   async #fill(page: PageFiller, deadlineMs: number): Promise<End> {
     const isRepeated = this.#isRepeated(page.request);
     const end = await this.#fromSortedKeys(page, isRepeated, deadlineMs);
@@ -109,12 +117,12 @@ export class RangeScans {
       const walked = await this.#walkKeys(page, isRepeated, deadlineMs);
       if (walked !== 'no records') return walked;
     }
-    // A range whose keys found no room in memory is unlikely to find room for its records.
+    // If the range's keys did not fit in memory, its records are unlikely to.
     const maxCached = isRepeated ? ENTRIES_AT_ONCE : end === 'no records' ? SHORT_PAGE : 0;
     return this.#walkRecords(page, maxCached, deadlineMs);
   }
 
-  /** Notes the page, and returns whether a recent one began at the same key. */
+  /** Records the page's start key, and returns whether a recent page began at the same key. */
   #isRepeated({ gte, lt, reverse }: KeyRange): boolean {
     const start = hash32(reverse ? lt : gte);
     const isRepeated = this.#recent[start % PAGES] === start;
@@ -144,9 +152,11 @@ export class RangeScans {
       let run: KeyRun | undefined = sortedKeys.read(range, page.keysWanted);
       if (run === undefined) {
         const isWorthwhile = this.#hasAllHeaders && sortedKeys.hasRoom;
-        // Otherwise a repeated page still gets a block each time, so a polled range ends up in memory.
+        // Even if loading is not worthwhile, a repeated page loads one block per request, so that a
+        // polled range ends up in memory.
         if (!isWorthwhile && (!isRepeated || hasLoaded)) return 'no keys';
-        // A page of values will have to walk over the records anyway.
+        // Load only the minimum for a page of values, which will have to iterate over the records
+        // anyway.
         const wanted = isWorthwhile && !page.hasValues ? page.keysWanted : 0;
         await loadKeys(this.store, this.known, range, wanted);
         hasLoaded = true;
@@ -199,7 +209,8 @@ export class RangeScans {
     } finally {
       await cursor.close();
     }
-    // Only now is it sure that the cursor has skipped no damaged block with newer records.
+    // Only after closing the cursor is it certain that it skipped no corrupt block with newer
+    // records.
     if (found.length > maxCached) return end;
     for (const one of found) this.known.learn(...one, moment);
     return end;

@@ -1,3 +1,6 @@
+// Serves a replica's single-key reads. A read requests either the whole record or only its header
+// (digest, flags and version).
+
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { copyOf } from '../../core/bytes.js';
 import { isAtOrBelow, isHidden } from '../../core/records/horizon.js';
@@ -13,11 +16,11 @@ import type { KnownRecords } from '../commit/known-records.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
 
-/** The most keys in one read of the store. Fewer if their records are large. */
+/** The maximum number of keys in one store read. Fewer are read if their records are large. */
 const GROUP_READS = 1_024;
 /**
- * How many groups are read at the same time. LevelDB has four threads, and leaves some of them
- * for syncs and scans.
+ * The maximum number of concurrent store reads. LevelDB has four threads, and this leaves some of
+ * them for syncs and scans.
  */
 const GROUPS_AT_ONCE = 2;
 const MAX_WAITING = 16_384;
@@ -30,14 +33,15 @@ type Part = 'record' | 'header';
 
 interface ReadGroup {
   readonly calls: ReadCall[];
+  /** For each call, the number that its caller uses to match the response. */
   readonly slots: number[];
   readonly parts: Part[];
 }
 
 /**
- * Reads keys of the store. All reads that arrive in one turn of the event loop share one read of
- * the store, and those that memory can answer need none. They see only synced records, because
- * the store shows a batch only after its sync.
+ * All reads that arrive in one turn of the event loop share one store read, and those that can be
+ * served from memory need none. Reads see only synced records, because the store exposes a batch
+ * only after its sync.
  */
 export class ReadBatching {
   #batching: ReadGroup = newGroup();
@@ -57,8 +61,8 @@ export class ReadBatching {
   ) {}
 
   /**
-   * Accepts a read. It is answered exactly once, and never within this call. If a failure is
-   * returned, the read was not accepted, and the caller must answer it.
+   * Queues a read. It gets exactly one response, and never synchronously. If a failure is returned
+   * instead, the read was not queued, and the caller must respond to it.
    */
   read(call: ReadCall, slot: number, part: Part): ReplicaFailure | undefined {
     if (this.#stopping) return STOPPING;
@@ -71,7 +75,7 @@ export class ReadBatching {
     return undefined;
   }
 
-  /** Accepts no further reads. Resolves when all accepted ones are answered. */
+  /** Stops accepting reads, and resolves when all accepted ones have their responses. */
   async stop(): Promise<void> {
     this.#stopping = true;
     if (this.#idle) return;
@@ -84,7 +88,9 @@ export class ReadBatching {
     return this.#underWay === 0 && this.#batching.calls.length === 0;
   }
 
-  /** Starts a group in the next turn. If too many run, the first that ends starts it. */
+  /**
+   * Schedules a group for the next turn. If too many are in flight, the first to finish does that.
+   */
   #askTurn(): void {
     if (this.#turnAsked || this.#underWay >= GROUPS_AT_ONCE) return;
     this.#turnAsked = true;
@@ -127,8 +133,9 @@ export class ReadBatching {
   }
 
   /**
-   * An answer has the record and the committed horizon of its partition, as they were at one
-   * moment. So if a horizon was committed during the read, its keys are read again.
+   * Reads the group's keys. A response must carry the record and its partition's committed
+   * tombstone GC horizon as of the same instant. If a horizon was committed during the read, that
+   * partition's keys are therefore read again.
    */
   async #lookUp(group: ReadGroup, storeKeys: readonly Buffer[]): Promise<Lookup[]> {
     let { commits } = this.horizons;
@@ -144,7 +151,10 @@ export class ReadBatching {
     return found;
   }
 
-  /** Answers reads that are late or that memory knows. Keeps the rest, and returns their keys. */
+  /**
+   * Responds to the reads that have timed out or can be served from memory. Compacts the group to
+   * the remaining ones, and returns their store keys.
+   */
   #sift({ calls, slots, parts }: ReadGroup): Buffer[] {
     const nowMs = this.clock.monotonicMs();
     const storeKeys: Buffer[] = [];
@@ -172,12 +182,12 @@ export class ReadBatching {
     return storeKeys;
   }
 
-  /** The record or header from memory, as a copy; undefined if the store must be read. */
+  /** Returns a copy of the record or header from memory, or undefined if the store must be read. */
   #recall({ key, keyHash }: ReadCall, part: Part): Uint8Array | undefined {
     if (part === 'header') {
       const header = this.known.header(key, keyHash);
       if (header === undefined || !hasExpiry(header)) return header;
-      // A horizon may hide it. The header alone does not tell.
+      // The horizon may hide an expiring record, and the header lacks the expiry time.
       const { committed } = this.horizons.of(partitionOf(keyHash));
       return isAtOrBelow(header, committed) ? undefined : header;
     }
@@ -185,7 +195,10 @@ export class ReadBatching {
     return record && Buffer.from(record);
   }
 
-  /** Checks and answers a record from the store. `moment` was taken before it was read. */
+  /**
+   * Verifies and caches a record from the store, and builds its response. `changeSeq` was captured
+   * before the read.
+   */
   #checked(call: ReadCall, record: Lookup, part: Part, moment: number): ReadAnswer {
     if (record instanceof StoreError) return refused('STORE_FAILED', describeStoreError(record));
     if (!this.known.confirms(call.key, call.keyHash, record, moment)) {
@@ -196,7 +209,7 @@ export class ReadBatching {
     return this.#answer(call, record, part);
   }
 
-  /** If `part` is the header, `record` may be a header, too. */
+  /** Builds the response. If only the header was requested, `record` may be just a header. */
   #answer(call: ReadCall, record: Uint8Array | undefined, part: Part): ReadAnswer {
     const horizon = this.horizons.of(partitionOf(call.keyHash)).committed;
     if (record === undefined || isHidden(record, horizon)) {
@@ -206,8 +219,9 @@ export class ReadBatching {
   }
 }
 
-/** Leaves out the field `horizon` if the partition has none, as most do. */
+/** Builds the response for a record, omitting `horizon` if the partition has none, as most do. */
 function foundAnswer(record: Uint8Array, part: Part, horizon: Uint8Array): ReadAnswer {
+  // A view of a large record's header would keep the whole record in memory.
   const isPinning = part === 'header' && record.length > SMALL_BYTES;
   const header = isPinning ? copyOf(headerOf(record)) : headerOf(record);
   if (horizon.length === 0) {

@@ -1,11 +1,14 @@
+// Admission control for the range scans on a replica. range-scan.ts runs the read of each page
+// through this queue.
+
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
 import type { ReplicaFailure, ScanAnswer } from '../../io/messages/peer.js';
 import { LATE, refused, STOPPING } from '../failure.js';
 
 /**
- * How many pages are read at once. LevelDB has four threads, and twice as many pages keep them
- * busy. With more, syncs would wait longer.
+ * The maximum number of pages that are read concurrently. LevelDB has four threads, and twice as
+ * many pages keep them busy. With more, syncs would wait longer.
  */
 const AT_ONCE = 8;
 
@@ -13,14 +16,14 @@ const AT_ONCE = 8;
 const PAGE_COST = 50;
 
 /**
- * The most cost that may wait: about a third of a second of work, or 400 short scans. Beyond
- * that, pages would miss their deadlines.
+ * The maximum total cost of queued pages: about a third of a second of work, or 400 short scans.
+ * Beyond that, pages would miss their deadlines.
  */
 const MAX_WAITING_COST = 40_000;
 
 const OVERLOADED = refused('OVERLOADED', 'too many scans wait for the disk of this replica');
 
-/** Reads one page. Never rejects, except for a defect. */
+/** Reads one page. It rejects only if there is a bug. */
 export type PageWork = () => Promise<ScanAnswer>;
 
 interface Waiting {
@@ -31,8 +34,8 @@ interface Waiting {
 }
 
 /**
- * Lets pages of scans wait for their turn, first come, first served. A burst is served a little
- * later. Under lasting overload, new pages are refused at once, before any work is done for them.
+ * A FIFO queue of pages. A burst is served after a short delay. Under sustained overload, new pages
+ * are rejected at once, before any work is done for them.
  */
 export class ScanQueue {
   readonly #waiting = new Set<Waiting>();
@@ -46,9 +49,9 @@ export class ScanQueue {
   ) {}
 
   /**
-   * Does the work of a page of up to `limit` records in its turn. Refuses with OVERLOADED when
-   * too much waits, with TIMED_OUT when its deadline (on the monotonic clock) has passed by its
-   * turn, and with UNAVAILABLE after {@link stop}.
+   * Runs `work`, which reads a page of up to `limit` records, when it reaches the front of the
+   * queue. Responds with OVERLOADED if the queue is full, with TIMED_OUT if the deadline (on the
+   * monotonic clock) passes while it waits, and with UNAVAILABLE after {@link stop}.
    */
   run(limit: number, deadlineMs: number, work: PageWork): Promise<ScanAnswer> | ReplicaFailure {
     if (this.#isStopped) return STOPPING;
@@ -61,7 +64,7 @@ export class ScanQueue {
     });
   }
 
-  /** Refuses waiting pages, and resolves when those in progress have ended. */
+  /** Rejects the queued pages, and resolves when those in flight have finished. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     for (const { resolve } of this.#waiting) resolve(STOPPING);
@@ -76,8 +79,8 @@ export class ScanQueue {
       return await page;
     } finally {
       this.#underWay.delete(page);
-      // In another turn of the event loop: pages that come from memory would otherwise run one
-      // after the other and keep everything else waiting.
+      // Continue in another event loop turn. Otherwise, pages served from memory would run back to
+      // back and starve everything else.
       if (this.#waiting.size > 0) this.timers.turn(() => this.#next());
     }
   }

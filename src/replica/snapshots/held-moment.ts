@@ -20,22 +20,27 @@ import { KnownChanges } from './known-changes.js';
 import { latin1Of } from '../../core/bytes.js';
 
 const MAX_LATE_BYTES = 64 * 1024 * 1024;
-/** What a late record takes in memory besides its bytes. */
+/** The memory that a late record takes in addition to its bytes. */
 const LATE_OVERHEAD_BYTES = 300;
-/** Entries read at once. Few, because writes wait while they are checked. */
+/** The entries per read. This is small, because writes wait while the entries are checked. */
 const ENTRIES_AT_ONCE = 256;
-/** Today's horizons would hide values that have expired only after the moment. */
+/**
+ * Snapshots ignore tombstone GC horizons, which could hide values that expired only after the
+ * moment.
+ */
 const NO_HORIZONS = new HorizonTable();
 
 /**
- * What one replica has of a snapshot: its records up to `momentMs` (see README.md).
+ * One replica's part of a backup snapshot: its records as of the wall time `momentMs`, called the
+ * *moment*. snapshots.ts manages these objects, and README.md explains why the result is
+ * consistent.
  *
- * A view of the store is taken before the first change after the moment is written. But writes from
- * before the moment may still arrive after that. These *late* records are kept in memory, and each
- * page merges them with the view.
+ * A view (a LevelDB snapshot) is taken before the first change after the moment is written. But
+ * writes with versions from before the moment may still arrive after that. These *late* records are
+ * kept in memory, and each page merges them with the view.
  *
- * The steps are {@link beforeBatch} for every batch, {@link close}, {@link complete}, and then
- * {@link page}.
+ * The lifecycle is {@link beforeBatch} for every batch, then {@link close}, {@link complete}, and
+ * any number of {@link page} calls.
  */
 export class HeldMoment {
   #view: StoreView | undefined;
@@ -43,15 +48,15 @@ export class HeldMoment {
   readonly #lateByKey = new Map<string, KeyRecord>();
   readonly #knownChanges = new KnownChanges();
   #lateBytes = 0;
-  /** Records with intents that may take effect up to the moment. */
+  /** The records with transaction intents that may have committed at or before the moment. */
   readonly #intents: KeyRecord[] = [];
   isClosed = false;
-  /** The late records in the order of keys. Undefined until the snapshot is complete. */
+  /** The late records in key order. Undefined until the snapshot is complete. */
   #late: readonly KeyRecord[] | undefined;
 
   constructor(
     readonly momentMs: number,
-    /** For each partition, whether the replica served it when the snapshot was asked for. */
+    /** For each partition, whether the replica served it when the snapshot was requested. */
     readonly served: readonly boolean[],
     private readonly takeView: () => StoreView,
   ) {}
@@ -61,9 +66,9 @@ export class HeldMoment {
   }
 
   /**
-   * Call this with the accepted calls of each batch, before it is written. A record is kept even if
-   * it loses on disk, because the winner may be from after the moment. Throws if the view cannot be
-   * taken, or memory is full.
+   * Call this with the accepted calls of each batch, before it is written. A record is collected
+   * even if it loses to the one on disk, because the winner may be from after the moment. Throws if
+   * the view cannot be taken, or the memory limit is exceeded.
    */
   beforeBatch(calls: readonly ApplyCall[], wallMs: number): void {
     const { momentMs } = this;
@@ -97,20 +102,20 @@ export class HeldMoment {
   #copy(key: Uint8Array, record: Uint8Array): KeyRecord {
     this.#lateBytes += 2 * key.length + record.length + LATE_OVERHEAD_BYTES;
     if (this.#lateBytes > MAX_LATE_BYTES) throw new Error('too many records came late');
-    // Copies, because views would keep whole messages in memory.
+    // Copy both, because views would keep whole messages in memory.
     return new KeyRecord(new Uint8Array(key), new Uint8Array(record));
   }
 
-  /** Takes no more late records. No batch may be in progress. */
+  /** Stops collecting late records. No batch may be in flight. */
   close(): void {
     this.#view ??= this.takeView();
     this.isClosed = true;
   }
 
   /**
-   * Makes the closed snapshot readable. A transaction that committed up to the moment may have left
-   * intents in place of its values. So each such intent is turned into a late record with its
-   * value. `intentKeys` are the keys that have intents in the view.
+   * Makes the closed snapshot readable. A transaction that committed at or before the moment may
+   * have left intents in place of its values, so each such intent is turned into a late record with
+   * its value. `intentKeys` are the keys that have intents in the view.
    */
   async complete(
     intentKeys: readonly Uint8Array[],
@@ -126,7 +131,7 @@ export class HeldMoment {
       const outcome = await fetchOutcome(decodeIntent(record) as Intent);
       if (outcome.kind === 'aborted' || outcome.version.wallMs > this.momentMs) return;
       const fields = resolveIntent(record, outcome);
-      // The transaction has only read the key, or a newer plain write covers its value.
+      // The transaction only read the key, or a newer plain write supersedes its value.
       if (fields.changed !== outcome.version) return;
       // The value must win over the intent, which a read may have stored again at a higher ballot.
       const version = higherVersion(outcome.version, successorOf(fields.version));
@@ -137,7 +142,7 @@ export class HeldMoment {
     this.#lateByKey.clear();
   }
 
-  /** One page of a complete snapshot, in ascending order. Rejects with a StoreError. */
+  /** Reads one page of a complete snapshot, in ascending order. Rejects with a StoreError. */
   async page(request: ReplicaScan): Promise<ReplicaPage> {
     const page = new PageFiller(request, NO_HORIZONS);
     const all = this.#late ?? [];
@@ -159,7 +164,7 @@ export class HeldMoment {
   }
 }
 
-/** Merges stored and late records into the page. Returns whether all of them had room. */
+/** Merges stored and late records into the page. Returns whether all of them fit. */
 async function fill(
   page: PageFiller,
   cursor: StoreCursor,

@@ -14,16 +14,24 @@ const MAX_BYTES = 32 * 1024 * 1024;
 const OVERHEAD_BYTES = 200;
 
 /**
- * A LINEARIZABLE write that only a minority has accepted can be completed by the next change of its
- * key, and is then acknowledged. If that change is after the moment, a majority may lack the write.
- * But they find it in the deduplication table of the later record, and so know to abstain.
+ * Detects LINEARIZABLE writes that are missing from this replica's part of a backup snapshot, which
+ * holds the data as of a wall time called the *moment*.
+ *
+ * A write that only a minority has accepted can be completed by the next change to its key, and is
+ * then acknowledged. If that change is after the moment, a majority may lack the write in their
+ * snapshots. But they find it in the later record's deduplication table, which lists the key's
+ * recent requests. They then abstain on that key, rather than report an older value.
  */
 export class KnownChanges {
-  /** For each key, its last change up to the moment that a later record has named. */
+  /**
+   * For each key, the version of the last change up to the moment that a later record has listed.
+   */
   readonly #versions = new Map<string, Version>();
   #bytes = 0;
 
-  /** Takes a record from after the moment. Throws if there is no room. */
+  /**
+   * Collects the changes listed by a record from after the moment. Throws if memory is exhausted.
+   */
   note(key: Uint8Array, record: Uint8Array, momentMs: number): void {
     if (isPlainRecord(record) || isReserved(key)) return;
     const table = decodeRecord(record)?.dedupTable;
@@ -35,6 +43,7 @@ export class KnownChanges {
   #noteChanges(name: string, table: Uint8Array, momentMs: number): void {
     for (const request = new TableReader(table); request.next();) {
       const code = request.result & ~SERIAL;
+      // Only successful writes and counter additions have changed the key.
       if (code !== ANSWERED.applied && code !== ANSWERED.added) continue;
       const version = code === ANSWERED.added ? withoutSum(request.version) : request.version;
       const known = this.#versions.get(name);
@@ -45,7 +54,10 @@ export class KnownChanges {
     }
   }
 
-  /** The page, abstaining on the keys of which it lacks a known change. */
+  /**
+   * Returns the page with the keys added to `corrupt` for which it lacks a known change. That is
+   * how a replica abstains on a key.
+   */
   checked(page: ReplicaPage, { gte, lt, partitions }: ReplicaScan): ReplicaPage {
     if (this.#versions.size === 0) return page;
     const from = latin1Of(gte);

@@ -1,3 +1,11 @@
+// Manages the point-in-time snapshots that a replica holds for backups. Each is identified by its
+// *moment*, a wall time that is still slightly in the future when the `hold-snapshot` RPC requests
+// it.
+//
+// The snapshot collects writes until a margin after the moment, is closed, resolves its transaction
+// intents, and can then be scanned. It ends on `release-snapshot`, on an error, or when it is idle
+// for too long. README.md explains why the result is consistent.
+
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { momentMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/moment.js';
@@ -15,7 +23,7 @@ import { deriveOutcome, type AttemptOutcome, type Intent } from '../../core/tran
 import type { OpenRecords } from '../paxos/open-records.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
-/** Each snapshot keeps overwritten records on disk, and late ones in memory. */
+/** Each snapshot retains overwritten records on disk, and late-arriving ones in memory. */
 const MAX_SNAPSHOTS = 4;
 
 const NOT_HELD = refused('STALE', 'does not hold the snapshot');
@@ -29,7 +37,9 @@ interface SnapshotsOptions extends Pick<SystemPorts, 'clock' | 'timers' | 'log'>
 export interface SnapshotPorts {
   readonly store: Store;
   readonly corrupt: CorruptKeys;
-  /** The highest time of any version seen, unless the wall clock has been set back since. */
+  /**
+   * Returns the highest wall time of any version seen, unless the clock has been set back since.
+   */
   readonly latestMs: () => number;
   readonly serves: (partition: number) => boolean;
   readonly placementVersion: () => number;
@@ -50,19 +60,20 @@ interface Held {
   readonly intents: readonly Uint8Array[];
   readonly placementVersion: number;
   readonly incarnation: Uint8Array;
-  /** Aborted when the snapshot is let go, with the reason why. */
+  /** Aborted, with the reason, when the snapshot is released. */
   readonly ended: AbortController;
   cancelExpiry?: CancelTimer;
 }
 
-/** The snapshots that a replica holds: when each begins, closes and ends. */
 export class Snapshots {
-  /** Waits for the decision of a transaction. The node sets this, since it takes a coordinator. */
+  /**
+   * Waits for a transaction's decision. The node injects this, because it requires a coordinator.
+   */
   forceDecision: (intent: Intent) => Promise<Decision> = () =>
     Promise.reject(new Error('it has an intent'));
   /** The moment of the last completed backup whose snapshot this replica held; 0 if none. */
   lastBackupMs = 0;
-  /** The moment of the last such backup that has no roles and revocations; 0 if none. */
+  /** The moment of the last such backup that omitted roles and revocations; 0 if none. */
   lastBackupWithoutRolesMs = 0;
   readonly #held = new Map<number, Held>();
 
@@ -87,7 +98,10 @@ export class Snapshots {
     return this.#held.size;
   }
 
-  /** A group commit is decided, and not written yet. Never throws, so it cannot fail a write. */
+  /**
+   * Call this after a group commit is decided and before it is written. It never throws, so it
+   * cannot fail a write.
+   */
   beforeBatch(group: { accepted(): readonly ApplyCall[] }): void {
     if (this.#held.size === 0) return;
     for (const { moment } of this.#held.values()) {
@@ -125,13 +139,15 @@ export class Snapshots {
   async #recordBackup(momentMs: number, lacksRoles: boolean): Promise<void> {
     this.lastBackupMs = momentMs;
     if (lacksRoles) this.lastBackupWithoutRolesMs = momentMs;
-    // The replica reports a failing disk itself, and the other holders record the backup too.
+    // Errors can be ignored: the replica reports a failing disk itself, and the other replicas
+    // record the backup too.
     const save = (key: Uint8Array): Promise<unknown> =>
       this.replica.saveMeta(key, Buffer.from(String(momentMs))).catch(() => {});
     if (lacksRoles) await save(LAST_BACKUP_WITHOUT_ROLES_KEY);
     await save(LAST_BACKUP_KEY);
   }
 
+  /** Returns a rejection if the replica cannot start a snapshot for this moment. */
   #refusalOf(momentMs: number): ReplicaFailure | undefined {
     const { clock, maxDriftMs, quarantined } = this.options;
     const aheadMs = momentMs - clock.wallMs();
@@ -149,7 +165,7 @@ export class Snapshots {
       : refused('OVERLOADED', `holds ${MAX_SNAPSHOTS} snapshots, the limit`);
   }
 
-  /** Resolves when the snapshot is closed. */
+  /** Starts a snapshot, and resolves when it is closed and readable. */
   async #hold(momentMs: number): Promise<Done | ReplicaFailure> {
     const { clock, timers, maxDriftMs, quarantined } = this.options;
     const { moment, intents, ended } = this.#begin(momentMs);
@@ -177,7 +193,8 @@ export class Snapshots {
 
   async #fetchOutcome(intent: Intent, momentMs: number): Promise<AttemptOutcome> {
     const decision = await this.forceDecision(intent);
-    // If it was forgotten before the moment, a majority has its values in the snapshot.
+    // If the decision was garbage-collected before the moment, a majority has the transaction's
+    // values in the snapshot.
     if (decision.kind === 'forgotten' && decision.horizon.wallMs > momentMs) {
       throw new Error('the decision of a transaction is no longer known');
     }
@@ -190,7 +207,7 @@ export class Snapshots {
     const served = Array.from({ length: PARTITIONS }, (_, partition) => serves(partition));
     const intents: Uint8Array[] = [];
     const moment = new HeldMoment(momentMs, served, () => {
-      // A repair passes no group commit, and may have stored a record from after the moment.
+      // A repair bypasses `beforeBatch`, and may have stored a record from after the moment.
       if (corrupt.repaired !== repaired) throw new Error('a damaged record was replaced');
       if (!this.replica.trees.ready) throw new Error('it has not read its records since its start');
       for (const { key } of this.replica.open.intents) intents.push(key);
@@ -208,7 +225,10 @@ export class Snapshots {
     return held;
   }
 
-  /** The snapshot, if it is complete and still counts towards a majority. Restarts its expiry. */
+  /**
+   * Returns the snapshot if it is complete and still counts towards a majority, which it does not
+   * after a data loss or a placement change. Restarts its idle timer.
+   */
   #use(momentMs: number): HeldMoment | undefined {
     const held = this.#held.get(momentMs);
     if (!held?.moment.isReadable || held.incarnation !== this.replica.incarnation) return undefined;
@@ -224,6 +244,7 @@ export class Snapshots {
     });
   }
 
+  /** Releases the snapshot, and returns the failure to report to its users. */
   #letGo(momentMs: number, reason: string): ReplicaFailure {
     const held = this.#held.get(momentMs);
     this.#held.delete(momentMs);

@@ -1,3 +1,7 @@
+// Determines which entries of a corrupt LevelDB block are still usable, from the checksums that
+// Quorate stores in its own values. lost-entries.ts uses this at startup to limit the loss to as
+// few keys as possible.
+
 import { hash32 } from '../../core/records/hash.js';
 import { isIntact } from '../../core/records/record.js';
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
@@ -6,19 +10,23 @@ import * as layout from './layout.js';
 import { isPlaceholder } from './lost-record.js';
 import { unseal } from './meta.js';
 
-/** What the checksums of single entries prove about a bad block. */
+/** What the checksums of individual entries prove about a corrupt block. */
 export interface BlockRemains {
-  /** Each is intact, and the newest entry of its key in the block. */
+  /** The entries that are intact, and are the newest of their key in the block. */
   readonly proven: StoreEntry[];
   /** The ranges in which the block may have had other keys. */
   readonly gaps: StoreRange[];
 }
 
 /**
- * A block is sorted by key, and the newest entry of a key comes first. So if two adjacent entries are
- * intact, the block has no key between them, and the second one is the newest of its key.
+ * Splits the block's key range into proven entries and gaps. `runs` are sequences of adjacent
+ * entries as parsed from the block, and may contain garbage.
+ *
+ * A block is sorted by key, and the newest entry of a key comes first. So if two adjacent entries
+ * are intact, the block has no key between them, and the second one is the newest of its key.
  */
 export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
+  // Each span says that the block has no key from `from` up to that of its entry.
   const spans: { from: Uint8Array; entry: StoreEntry }[] = [];
   for (const { startsBlock, entries } of runs) {
     let from = startsBlock ? gte : undefined;
@@ -41,7 +49,10 @@ export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
   return remains;
 }
 
-/** Whether a node can have written this entry. Deletions and hints have no checksum to tell. */
+/**
+ * Returns whether a node could have written this entry. Deletions and hints have no checksum, so
+ * they always pass.
+ */
 export function isPlausibleEntry(entry: StoreEntry): boolean {
   const [key, value] = entry;
   if (has(layout.ALL_SEGMENT_ENTRIES, key))

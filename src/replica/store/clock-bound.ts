@@ -13,21 +13,21 @@ export interface ClockBoundOptions extends Pick<SystemPorts, 'clock' | 'random'>
 }
 
 /**
- * Makes sure that the node's versions keep growing over restarts.
+ * Issues versions from the node's hybrid logical clock, and keeps them increasing across restarts.
  *
- * After a restart the wall clock may be behind the versions that the node has issued. So a limit
- * is on disk, and the clock issues no version beyond it. After a restart the clock begins at the
- * limit. The limit is raised ahead of time through the group commit, usually in a batch with
- * writes. A node that issues no versions writes none.
+ * After a restart, the wall clock may be behind the versions that the node has issued. The node
+ * therefore stores a limit on disk, and issues no version beyond it. After a restart, the clock
+ * starts at that limit. The limit is raised ahead of time through the group commit, usually in a
+ * batch with other writes. A node that issues no versions never writes it.
  *
- * The limit is `maxDriftMs` ahead of the wall clock, or at the next version if that is later. So
- * after a crash, versions are ahead of the wall clock by about that much, however often the node
- * crashes, and every healthy replica accepts them. Only if a sync takes longer than that is the
- * limit set further ahead, because versions would always catch up with it.
+ * The limit is `maxDriftMs` ahead of the wall clock, or at the next version if that is later. After
+ * any number of crashes, versions are thus ahead of the wall clock by only about that much, and
+ * every healthy replica accepts them. The limit is set further ahead only if a sync takes longer
+ * than that, because versions would otherwise always catch up with it.
  *
- * If the wall clock is set back by more, the clock or its limit is so far ahead that every
- * replica would refuse new versions. Then the clock starts over near the wall clock, with a new
- * writer id, so that no version is issued twice.
+ * If the wall clock is set back by more, the clock or its limit is so far ahead that every replica
+ * would reject new versions. The clock then restarts near the wall clock with a new writer id, so
+ * that no version is issued twice.
  */
 export class ClockBound {
   #raise: Promise<void> | undefined;
@@ -38,7 +38,7 @@ export class ClockBound {
 
   /**
    * Issues a new version. Waits for a sync only if the limit has been reached. Rejects with a
-   * KvError of outcome none.
+   * KvError whose outcome is 'none'.
    */
   async stamp(): Promise<Version> {
     const { hlc, maxDriftMs } = this.options;
@@ -46,7 +46,8 @@ export class ClockBound {
       this.#startOverIfAhead();
       const version = hlc.stamp();
       if (version !== undefined) {
-        // A failure is ignored here. A later stamp that reaches the limit tries again, and reports it.
+        // Raise the limit early. A failure is ignored: a later call that reaches the limit retries
+        // and reports it.
         if (hlc.needsRaise(maxDriftMs / 2) && this.#raise === undefined)
           this.#raised().catch(() => {});
         return version;
@@ -55,12 +56,16 @@ export class ClockBound {
     }
   }
 
-  /** The highest time issued or observed. If the wall clock was set back, it starts over first. */
+  /**
+   * Returns the highest wall time issued or observed, after restarting the clock if it is too far
+   * ahead.
+   */
   latestMs(): number {
     this.#startOverIfAhead();
     return this.options.hlc.latest.wallMs;
   }
 
+  /** Raises the limit. Concurrent callers share one write. */
   #raised(): Promise<void> {
     this.#raise ??= this.#raiseOnce().finally(() => {
       this.#raise = undefined;
@@ -81,13 +86,14 @@ export class ClockBound {
       throw new KvError(error.code, `no stamp can be issued: ${error.message}`, { cause: error });
     }
     this.#raiseTookMs = Math.ceil(clock.monotonicMs() - beganMs);
-    // If the clock has started over meanwhile, it has a limit of its own.
+    // If the clock has restarted in the meantime, it has a limit of its own.
     if (writer === hlc.writer) hlc.raiseLimit(limitMs);
   }
 
   /**
-   * The clock may have observed versions of other nodes up to `maxDriftMs` ahead of the wall
-   * clock. New versions must be above these.
+   * Restarts the clock if it is too far ahead of the wall clock. It restarts `maxDriftMs` ahead,
+   * because it may have observed other nodes' versions up to that time, and new versions must be
+   * above those.
    */
   #startOverIfAhead(): void {
     const { hlc, clock, random, maxDriftMs } = this.options;

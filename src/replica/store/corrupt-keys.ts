@@ -1,3 +1,6 @@
+// The in-memory set of keys whose records on this replica are known to be corrupt. Reads and scans
+// add keys to it, and maintenance/record-repair.ts repairs them from other replicas.
+
 import { latin1Of } from '../../core/bytes.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { ReplicaFailure, ReplicaPage } from '../../io/messages/peer.js';
@@ -5,9 +8,9 @@ import { CORRUPT } from '../failure.js';
 
 const MAX_KEYS = 10_000;
 /**
- * Added to deadlines. A node shortens the deadline of a call that it receives, to leave time for
- * the answer, and clocks run at slightly different speeds. This covers both: it is more than a
- * hundredth of the longest request.
+ * A margin that is added to deadlines. A node shortens the deadline of each call that it receives,
+ * to leave time for the response, and clocks run at slightly different rates. The margin covers
+ * both, because it exceeds 1% of the maximum request duration.
  */
 const SPARE_MS = 1_000;
 
@@ -16,22 +19,21 @@ export interface CorruptKey {
   readonly key: Uint8Array;
   readonly keyHash: number;
   /**
-   * On the monotonic clock. From then on, no coordinator counts an earlier answer of this replica
-   * about the key.
+   * The monotonic time after which no coordinator can still count an earlier response from this
+   * replica about the key.
    */
   readonly uncountedFromMs: number;
-  /** The disk shows an older record or none, which looks intact. */
+  /** Whether the damage hides the record, so that the disk shows an intact older one or none. */
   readonly isHidden: boolean;
 }
 
 /**
- * The keys with damaged records. The replica neither answers nor stores anything for them until
- * they are repaired. Their number is bounded. If there are more, they are found again after some
- * are repaired.
+ * The replica neither serves nor stores these keys until they are repaired. The set is bounded.
+ * Keys that do not fit are detected again after some have been repaired.
  *
- * A repair may have to wait until no coordinator can count an earlier answer of this replica
- * about the key. An answer counts until the deadline of its request, so the latest deadline of
- * all calls is kept. For calls of an earlier process it is the time of the longest request.
+ * A repair may have to wait until no coordinator can count an earlier response from this replica
+ * about the key. A response counts until its request's deadline, so the set tracks the latest
+ * deadline of all calls. For calls to an earlier process, it assumes the maximum request duration.
  */
 export class CorruptKeys {
   readonly #keys = new Map<string, CorruptKey>();
@@ -50,20 +52,17 @@ export class CorruptKeys {
     return this.#keys.size;
   }
 
-  /** There may be more damaged keys than are remembered. */
+  /** Whether the set is at its limit, so that there may be more corrupt keys than it lists. */
   get isFull(): boolean {
     return this.#keys.size >= MAX_KEYS;
   }
 
-  /** Notes the deadline of a call, until which its answer may be counted. */
+  /** Records the deadline of a call, until which its response may be counted. */
   taking(deadlineMs: number): void {
     if (deadlineMs > this.#latestDeadlineMs) this.#latestDeadlineMs = deadlineMs;
   }
 
-  /**
-   * Why calls for the key are refused; undefined if they are not. A damaged key is refused even
-   * if the disk returns its record again.
-   */
+  /** Returns a rejection if the key is listed, even if the disk returns an intact record again. */
   check(key: Uint8Array): ReplicaFailure | undefined {
     return this.#keys.size > 0 && this.#keys.has(latin1Of(key)) ? CORRUPT : undefined;
   }
@@ -89,7 +88,7 @@ export class CorruptKeys {
     this.#keys.set(name, { key: Uint8Array.from(key), keyHash, uncountedFromMs, isHidden });
   }
 
-  /** The key has been repaired. */
+  /** Removes a key that has been repaired. */
   delete(key: Uint8Array): void {
     if (this.#keys.delete(latin1Of(key))) this.repaired += 1;
   }

@@ -1,3 +1,12 @@
+// Opens a node's data folder at startup, and recovers if its LevelDB store is corrupt. The remedies
+// are tried in order of increasing loss:
+//
+// 1. Correct single wrong bytes, which loses nothing.
+// 2. Drop the corrupt blocks, and mark only their keys as damaged (lost-entries.ts).
+// 3. Move all files aside and start empty, to be rebuilt from the other nodes.
+//
+// With `trustFolder`, the node instead salvages whatever can still be read, and serves that.
+
 import { KvError } from '../../core/errors.js';
 import { rebuildAdvice } from '../../core/rebuild-advice.js';
 import type { Log } from '../../io/ports/log.js';
@@ -25,10 +34,9 @@ const ALONE_ADVICE =
   'If not, start the node once with --trust-folder: it keeps all that can still be read, and the rest is lost.';
 
 /**
- * Opens the folder of this node as {@link openDataFolder} does, even if its store is damaged. Bad
- * blocks cost only their keys, if those can be named. For other damage the store is set aside, and the
- * node is rebuilt from the others. If they have no copies, the operator must first accept, with
- * `trustFolder`, that everything that cannot be read is lost.
+ * Opens the folder like {@link openDataFolder}, even if its store is damaged. If no other node has
+ * copies of the data, damage that cannot be limited to known keys is an error, until the operator
+ * accepts the loss with `trustFolder`.
  */
 export async function openOrReplaceFolder(
   opener: StoreOpener,
@@ -41,7 +49,8 @@ export async function openOrReplaceFolder(
     if (needsPerson && (await opener.verify()) === 'damaged') {
       throw new StoreError('corrupt', 'its log has lost what was written');
     }
-    // If no other node could rebuild this one, the store that it has set aside is all there is.
+    // If an earlier start moved the files aside and no node has rebuilt this one since, those files
+    // are all that is left. Put them back, and throw so that they are salvaged.
     if (
       trustFolder &&
       opener.takeBack &&
@@ -105,7 +114,7 @@ async function openOrCorrect(opener: StoreOpener, options: DamageOptions): Promi
   }
 }
 
-/** What is damaged; undefined if the folder cannot be opened for another reason. */
+/** Returns a description of the corruption, or undefined if the error has another cause. */
 function damageIn({ cause }: KvError): string | undefined {
   return cause instanceof StoreError && cause.reason === 'corrupt' ? cause.message : undefined;
 }

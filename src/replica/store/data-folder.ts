@@ -1,3 +1,7 @@
+// Opens and closes a node's data folder. Opening initializes an empty folder, or checks that an
+// existing one belongs to this node and has a supported format, and loads its metadata. An
+// *incarnation* is an id that the node changes whenever it may have lost data.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import type { HorizonState } from '../../core/records/horizon.js';
@@ -46,35 +50,37 @@ import { KNOWS } from '../../io/messages/link.js';
 import { NOT_FINALIZED, readFormat, writeFormat } from './folder-format.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
-/** Whose folder it is. */
+/** The cluster and node that own a folder. */
 export interface FolderIdentity {
   readonly clusterId: string;
-  /** Shown to people. Only the id is compared. */
+  /** For display only. Folders are matched by `clusterId`. */
   readonly clusterName: string;
   readonly nodeId: string;
 }
 
 /**
+ * Whether the node may serve from the folder:
+ *
  * - `serving`: the folder has every write that the node has acknowledged, unless another node
- * remembers more.
+ *   remembers later commits.
  * - `waiting`: the folder was empty, so the node is new or has lost all its data.
  * - `refilling`: the node has lost data, and is being rebuilt.
  */
 export interface StoredServingState {
   readonly state: ReplicaState;
-  /** For people: what happened to the folder. Empty when serving. */
+  /** Tells operators what happened to the folder. Empty when serving. */
   readonly reason: string;
 }
 
 export interface FolderOptions extends Pick<SystemPorts, 'clock' | 'random'> {
   readonly identity: FolderIdentity;
-  /** The operator vouches that the folder has lost nothing, even if it looks so. */
+  /** The operator confirms that the folder has lost nothing, even if it appears to have. */
   readonly trustFolder: boolean;
-  /** The features of the release. Default: {@link KNOWS}. */
+  /** The features that this release supports. Default: {@link KNOWS}. */
   readonly knows?: readonly string[];
 }
 
-/** The open folder of this node, and what it says of the node's past. */
+/** The open store, and the metadata that was loaded from it. */
 export interface DataFolder {
   readonly store: ReopeningStore;
   readonly incarnation: Uint8Array;
@@ -83,33 +89,35 @@ export interface DataFolder {
   readonly isUnused: boolean;
   readonly clusterIdentity: StoredIdentity;
   readonly features: Features;
-  /** As list-store.ts has stored it. Absent if the node has never heard of a member change. */
+  /** The encoded membership state (`MemberListStore`). Absent until a membership change is seen. */
   readonly memberList?: Buffer | undefined;
-  /** What this node remembers of others, encoded by peer-memory.ts; undefined: nothing. */
+  /** What this node remembers of the others, if anything, as encoded by `PeerMemory`. */
   readonly peers: Uint8Array | undefined;
   /** False if the node crashed or its disk was taken away. True for a new folder. */
   readonly stoppedCleanly: boolean;
+  /** The sequence number of the last batch written to the folder. */
   readonly commitCounter: number;
-  /** The counter as it was found. Opening the folder is itself a commit. */
+  /** The counter before this start. It differs because opening the folder is itself a commit. */
   readonly foundCommitCounter: number;
   /** The last starts on this folder, including this one; empty for a new folder. */
   readonly starts: readonly Start[];
   /** The wall time of every version that the node has issued is at most this. */
   readonly clockBoundMs: number;
-  /** By partition. */
+  /** The tombstone GC horizons, by partition. */
   readonly horizons: readonly HorizonState[];
+  /** The Paxos promises that have not ended. */
   readonly promises: readonly StoredEntry[];
 }
 
 /**
- * Opens the folder of this node, and initializes it if it is empty. Rejects with a KvError,
- * without changing anything, if the folder belongs to another node or cluster (WRONG_CLUSTER),
- * has a format that this release does not know (INCOMPATIBLE), is held by another process
- * (LOCKED), or cannot be read or written (STORE_FAILED).
+ * Opens the folder of this node, and initializes it if it is empty. Rejects with a KvError, without
+ * changing anything, if the folder belongs to another node or cluster (WRONG_CLUSTER), has a format
+ * that this release does not know (INCOMPATIBLE), is locked by another process (LOCKED), or cannot
+ * be read or written (STORE_FAILED).
  *
- * A damaged log has lost writes, so it begins a new incarnation, which is on disk when this
- * resolves. So does every start of a node that is still to be rebuilt, because its folder may be
- * an old copy.
+ * If the write-ahead log is damaged, writes have been lost, so the node gets a new incarnation,
+ * which is on disk when this resolves. The same happens at every start of a node that has yet to be
+ * rebuilt, because its folder may be an old copy.
  */
 export async function openDataFolder(
   opener: StoreOpener,
@@ -133,8 +141,8 @@ export async function openDataFolder(
 }
 
 /**
- * Marks the stop as clean, and closes the store. `intact` is false if the store failed: then
- * nothing is written. `fill` adds entries to the batch that has the mark.
+ * Writes the clean shutdown marker, and closes the store. If `intact` is false, the store has
+ * failed, and nothing is written. `fill` adds entries to the marker's batch.
  */
 export async function closeDataFolder(
   folder: DataFolder,
@@ -153,9 +161,10 @@ export async function closeDataFolder(
   }
 }
 
-/** Whether the folder waits to be rebuilt, and has not got any record yet. It changes nothing. */
+/** Returns whether the folder is waiting to be rebuilt and has no records yet. Changes nothing. */
 export async function awaitsFirstRecord(opener: StoreOpener): Promise<boolean> {
-  // Damage to the log must be noted before any opening.
+  // Damage to the write-ahead log must be recorded first, because opening the store deletes the
+  // log.
   await opener.verify();
   const store = await opener.open();
   try {
@@ -169,7 +178,7 @@ export async function awaitsFirstRecord(opener: StoreOpener): Promise<boolean> {
 }
 
 /**
- * Writes the identity of the folder again if a damaged store has lost it. Rejects with a
+ * Rewrites the folder's identifying metadata if a salvaged store has lost any of it. Rejects with a
  * StoreError if nothing in the store can be read.
  */
 export async function nameSalvaged(store: ReopeningStore, options: FolderOptions): Promise<void> {
@@ -214,6 +223,7 @@ async function initialize(
   };
 }
 
+/** Validates and loads a folder that has been used before, and records this start in it. */
 async function claim(
   store: ReopeningStore,
   options: FolderOptions,
@@ -279,7 +289,7 @@ const PAST_OF = { serving: 'whole', waiting: 'new', refilling: 'forgot' } as con
 async function readServingState(store: Store): Promise<StoredServingState> {
   const servingState = await readJson<StoredServingState>(store, SERVING_STATE_KEY);
   if (servingState === undefined) throw incomplete('serving state');
-  // An unknown state may mean that the replica has lost data and must not answer.
+  // An unknown state may mean that the replica has lost data and must not serve.
   if (Object.hasOwn(PAST_OF, servingState.state)) return servingState;
   throw new KvError(
     'INCOMPATIBLE',
@@ -297,7 +307,7 @@ async function isEmpty(store: Store, range: StoreRange = WHOLE_STORE): Promise<b
   try {
     return (await cursor.next(1)).length === 0;
   } finally {
-    // One entry is enough to know. Damage behind it does not matter here.
+    // One entry settles the question, so damage beyond it does not matter here.
     await cursor.close().catch(() => {});
   }
 }

@@ -1,3 +1,5 @@
+// The full check of a node's disk that `kvctl verify --deep` runs.
+
 import { bufferOf } from '../../core/bytes.js';
 import { hash32 } from '../../core/records/hash.js';
 import { isIntact } from '../../core/records/record.js';
@@ -12,16 +14,16 @@ const MAX_KEYS = 100;
 
 export interface DiskCheck {
   readonly records: number;
-  /** How many records a lookup and a scan read differently. */
+  /** The number of records for which a point read and a scan disagree. */
   readonly misread: number;
   /** The keys of the first misread records. */
   readonly misreadKeys: readonly Uint8Array[];
 }
 
 /**
- * Checks the files of the store. Then reads every record twice, by a scan and by its key. Hash trees and caches cannot
- * show that these two disagree. Damaged records are noted, and repaired as usual. Rejects with a
- * StoreError or a KvError, or when it is aborted.
+ * Verifies the store's files, and then reads every record twice: with a scan and with a point read.
+ * Merkle trees and caches cannot reveal that these two disagree. Corrupt records are marked, and
+ * repaired as usual. Rejects with a StoreError or a KvError, or when it is aborted.
  */
 export async function checkDisk(
   { store, commit, known }: { store: Store; commit: GroupCommit; known: KnownRecords },
@@ -31,7 +33,7 @@ export async function checkDisk(
   const scan = (range: StoreRange) => firstPageOf(store.cursor(range), RECORDS_AT_ONCE);
   const found = { records: 0, misread: 0, misreadKeys: [] as Uint8Array[] };
 
-  /** A write may have come between the two reads, so both are repeated while writes wait. */
+  /** Repeats both reads with writes paused, since a write between them may explain a mismatch. */
   const checkAgain = (storeKey: Uint8Array): Promise<void> =>
     commit.alone(async () => {
       const [entry] = await scan({ gte: storeKey, lt: keyAfter(storeKey) });

@@ -1,3 +1,7 @@
+// Reads and writes a data folder's format marker, which keeps a release from opening data that it
+// would misread. Once an operator *finalizes* an upgrade, the folder lists the features that a
+// release `needs` in order to open it, and those that are `final` and may be used.
+
 import { missingFrom, type Finalized } from '../../core/cluster/features.js';
 import { KvError } from '../../core/errors.js';
 import { StoreError, type Store, type StoreBatch } from '../../io/ports/store.js';
@@ -14,8 +18,8 @@ import {
 /** The format of a folder until its cluster is finalized. Every release opens it. */
 const FIRST_FORMAT = 4;
 /**
- * Format 4 with the entry `needs`. Release 0.1.0 would ignore that entry, but it refuses this
- * number. Later changes of the folder add a name to `needs`, and keep the number.
+ * Format 4 plus the `needs` entry. Release 0.1.0 would ignore that entry, but it rejects this
+ * number. Later format changes add a feature name to `needs`, and keep the number.
  */
 export const FOLDER_FORMAT = 5;
 
@@ -24,7 +28,7 @@ export const NOT_FINALIZED: Finalized = { needs: [], final: [] };
 const USE_LATER_RELEASE =
   'The data is unchanged. Start the node with the release that last used this folder, or a later one.';
 
-/** Format and `needs` share a batch, so a crash leaves both or neither. */
+/** Adds the format number and `needs` to one batch, so that a crash leaves both or neither. */
 export function writeFormat(batch: StoreBatch, { needs, final }: Finalized): StoreBatch {
   if (needs.length === 0) return batch.put(FORMAT_KEY, sealNumber(FORMAT_KEY, FIRST_FORMAT));
   return batch
@@ -32,11 +36,14 @@ export function writeFormat(batch: StoreBatch, { needs, final }: Finalized): Sto
     .put(NEEDS_KEY, sealJson(NEEDS_KEY, { needs, final }));
 }
 
-/** Rejects with INCOMPATIBLE if a release with the features `knows` would misread the folder. */
+/**
+ * Returns the folder's finalized features. Rejects with INCOMPATIBLE if a release that supports
+ * only the features `knows` would misread the folder.
+ */
 export async function readFormat(store: Store, knows: readonly string[]): Promise<Finalized> {
   const format = await readMetaNumber(store, FORMAT_KEY);
   if (format === 0) {
-    // Every commit of a node writes the counter, so a folder that has one is a node's.
+    // Every commit writes the commit counter, so a folder that has one belongs to a Quorate node.
     if ((await readMetaNumber(store, COMMIT_COUNTER_KEY)) > 0) {
       throw new StoreError('corrupt', 'its format is missing');
     }
@@ -53,8 +60,8 @@ export async function readFormat(store: Store, knows: readonly string[]): Promis
       { advice: USE_LATER_RELEASE },
     );
   }
-  // A damaged store may have lost the entry. Its folder must not go back to the first format. The
-  // node learns the other names again from the members.
+  // A damaged store may have lost the `needs` entry, but must not revert to the first format. The
+  // node relearns the other feature names from the members.
   const implied = format === FIRST_FORMAT ? NOT_FINALIZED : { needs: ['finalize'], final: [] };
   const finalized = (await readJson<Finalized>(store, NEEDS_KEY)) ?? implied;
   const unknown = missingFrom(knows, finalized.needs);

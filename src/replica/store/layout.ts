@@ -3,17 +3,21 @@ import { partitionOf } from '../../core/cluster/placement.js';
 import { compareBytesAt, readU16, writeU16 } from '../../core/records/version.js';
 
 /**
- * The keys of the store. The first byte of a key says to which family it belongs. So one iterator
- * can read a family and nothing else.
+ * The layout of a replica's LevelDB keys, with the functions that build and parse them. The first
+ * byte of a key identifies its *family*, so that an iterator can read one family and nothing else.
  *
  * ```
- * 01  meta      name in ASCII                      → sealed with a checksum (meta.ts)
- * 02  record    user key                           → record (core/records/record.ts): a scan is one iterator
- * 03  promises  number (6)                         → ballots promised by one group commit, checksum
- * 04  hint      length of target id, id, user key  → PRESENT: the target has missed this key
- * 05  segment   partition, segment (2), user key   → PRESENT: a key of a segment of a hash tree
- * 06  horizon   partition                          → horizons promised, sealed, committed; checksum
+ *     family    rest of the key (bytes)            value
+ * 01  meta      name in ASCII                      metadata with a checksum (meta.ts)
+ * 02  record    user key                           record (core/records/record.ts)
+ * 03  promises  entry number (6)                   one commit's Paxos promises, checksum
+ * 04  hint      length of node id, id, user key    PRESENT: that node has missed this key
+ * 05  segment   partition, segment (2), user key   PRESENT: the key is in this segment
+ * 06  horizon   partition                          tombstone GC horizons, checksum
  * ```
+ *
+ * Records are sorted by user key across all partitions, so a scan needs only one iterator. The
+ * segment family is the *segment index*, which lists the keys in each Merkle tree leaf (segment).
  */
 const META = 0x01;
 const RECORD = 0x02;
@@ -31,7 +35,10 @@ const ENTRY_PARTITION_AT = 1;
 const ENTRY_SEGMENT_AT = 2;
 const ENTRY_USER_KEY_AT = 4;
 
-/** The value of an entry whose key says everything. It is never read, and may be empty on disk. */
+/**
+ * The value of an entry whose key holds all the information. It is never read, and may be empty on
+ * disk.
+ */
 export const PRESENT = Uint8Array.of(0);
 
 export const WHOLE_STORE = { gte: Uint8Array.of(0), lt: Uint8Array.of(0xff, 0xff) };
@@ -44,7 +51,9 @@ export const ALL_HINTS = { gte: Uint8Array.of(HINT), lt: Uint8Array.of(HINT + 1)
 
 export const ALL_PROMISES = { gte: Uint8Array.of(PROMISES), lt: Uint8Array.of(PROMISES + 1) };
 
-/** The entries of promises are numbered in the order in which they were written. */
+/**
+ * Builds the key of a promise entry. Entries are numbered in the order in which they are written.
+ */
 export function promisesKey(number: number): Buffer {
   const key = Buffer.allocUnsafe(1 + NUMBER_BYTES);
   key[0] = PROMISES;
@@ -80,17 +89,17 @@ export function isKeyOf(storeKey: Uint8Array, userKey: Uint8Array): boolean {
   );
 }
 
-/** The records from `gte` (inclusive) to `lt` (exclusive; empty: to the last one). */
+/** Builds the store range for user keys from `gte` to `lt` (exclusive; empty means unbounded). */
 export function recordRange(gte: Uint8Array, lt: Uint8Array): { gte: Uint8Array; lt: Uint8Array } {
   return { gte: recordKey(gte), lt: lt.length === 0 ? AFTER_RECORDS : recordKey(lt) };
 }
 
-/** `target`: the id of a node, in ASCII. */
+/** Builds the key of a hint. `target` is the id of the node that missed the write, in ASCII. */
 export function hintKey(target: Uint8Array, userKey: Uint8Array): Buffer {
   return Buffer.concat([Uint8Array.of(HINT, target.length), target, userKey]);
 }
 
-/** The parts of the store key of a hint, as views; undefined if it is not a valid one. */
+/** Splits a hint's store key into views of its fields. Returns undefined if it is malformed. */
 export function partsOfHint(
   storeKey: Uint8Array,
 ): { readonly target: Uint8Array; readonly userKey: Uint8Array } | undefined {
@@ -116,7 +125,7 @@ export function segmentEntryKey(keyHash: number, userKey: Uint8Array): Buffer {
   return key;
 }
 
-/** The user key of an index entry, as a view. */
+/** Returns the user key of a segment index entry, as a view. */
 export function userKeyOfEntry(entryKey: Uint8Array): Uint8Array {
   return entryKey.subarray(ENTRY_USER_KEY_AT);
 }
@@ -125,7 +134,9 @@ export function segmentOfEntry(entryKey: Uint8Array): number {
   return readU16(entryKey, ENTRY_SEGMENT_AT);
 }
 
-/** The index entries of a partition for the segments from `from` to `until` (exclusive). */
+/**
+ * Builds the range of a partition's index entries for the segments `from` to `until` (exclusive).
+ */
 export function segmentEntries(
   partition: number,
   from: number,

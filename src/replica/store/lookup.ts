@@ -1,3 +1,6 @@
+// Batched point reads from LevelDB that tolerate corruption: an unreadable key fails alone, instead
+// of failing the whole batch.
+
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { copyOf } from '../../core/bytes.js';
 import { headerOf, isIntact } from '../../core/records/record.js';
@@ -5,12 +8,12 @@ import { StoreError, type Store } from '../../io/ports/store.js';
 import type { HeldKey } from '../commit/held-key.js';
 import { CORRUPT, describeStoreError, refused } from '../failure.js';
 
-/** What the store has for a key: its bytes, nothing, or the error of reading it. */
+/** The result of reading one key: its value, undefined if it is absent, or the read error. */
 export type Lookup = Uint8Array | undefined | StoreError;
 
 /**
- * Reads all `keys` at once. If one block of a file is damaged, LevelDB fails the whole read. Then
- * each key is read separately, so that only the damaged ones are lost.
+ * Reads all `keys` at once. If one block of a file is damaged, LevelDB fails the whole read. Each
+ * key is then read separately, so that only the damaged ones fail.
  */
 export async function lookUp(store: Store, keys: readonly Uint8Array[]): Promise<Lookup[]> {
   try {
@@ -30,14 +33,19 @@ export async function lookUp(store: Store, keys: readonly Uint8Array[]): Promise
   return found;
 }
 
+/** The methods of `KnownRecords` that a lookup needs. */
 interface Known {
+  /**
+   * Returns where a read that begins at index `start` must end to stay within its memory budget.
+   */
   endOfRead(keys: readonly HeldKey[], start: number, last: number): number;
   foundCorrupt(key: Uint8Array, keyHash: number): void;
 }
 
 /**
- * Looks up what is on disk for these keys. Large records are read a few at a time, and only their
- * headers are kept. Returns how many records are damaged.
+ * Reads the current record of each key in a group commit, and sets the key's `stored` or `failure`.
+ * Large records are read a few at a time, and only their headers are kept. Returns the number of
+ * corrupt records.
  */
 export async function lookUpHeld(
   store: Store,

@@ -1,3 +1,8 @@
+// Plans the recovery from corrupt LevelDB blocks at startup (see damaged-folder.ts). Entries that
+// are provably intact are kept. In the remaining key ranges (*gaps*), each record that may have
+// been lost is replaced by a placeholder that reads as corrupt, so that it is later repaired from
+// other replicas.
+
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { latin1Of } from '../../core/bytes.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
@@ -17,7 +22,7 @@ import { ALL_RECORDS, ALL_SEGMENT_ENTRIES } from './layout.js';
 import { encodePlaceholder, findSurvivor } from './lost-record.js';
 import * as meta from './meta.js';
 
-/** The entries that hold what a node has told others, or knows of them. */
+/** The entries that hold what a node has promised to other nodes, or knows about them. */
 const OF_THE_CLUSTER = [
   meta.MEMBER_LIST_KEY,
   meta.FORMAT_KEY,
@@ -30,24 +35,29 @@ const OF_THE_CLUSTER = [
   meta.STARTS_KEY,
   ...Array.from({ length: PARTITIONS }, (_, partition) => layout.horizonKey(partition)),
 ];
-/** The separator between two blocks may be the bare first byte of this family. */
+/**
+ * This range excludes the family's bare first byte, which may be the separator between two blocks.
+ */
 const PROMISES = { ...layout.ALL_PROMISES, gte: layout.promisesKey(0) };
 
 export interface LossOptions extends FolderOptions {
-  /** The cluster began with this node alone. While it stays so, no other relies on what it has said. */
+  /**
+   * Whether the cluster began with only this node. Until others join, none relies on its promises.
+   */
   readonly isAlone: boolean;
 }
 
 /**
- * Says what takes the place of the entries in bad blocks. Rejects with a StoreError `corrupt` if the
- * loss cannot be pinned to single keys. Lost hints need nothing: anti-entropy does their work.
- * Nor does the bound of the clock, which a rebuilt node lacks as well.
+ * Returns the entries to write in place of the corrupt blocks. A replacement without a value is a
+ * deletion. Rejects with a `corrupt` StoreError if the loss cannot be limited to individual keys.
+ * Lost hints need no replacement, because anti-entropy does their work. Nor does the persisted
+ * clock limit, which a rebuilt node lacks as well.
  */
 export async function replaceLost(damage: Damage, options: LossOptions): Promise<Replacement[]> {
   const remains = await examineBlocks(damage);
   const { proven, gaps } = remains;
   const isLost = (key: Uint8Array) => isLostIn(damage, gaps, key);
-  // A node that began alone has a member list once others join it.
+  // A node that began alone stores a member list once others join it.
   if (!options.isAlone || (await damage.get(meta.MEMBER_LIST_KEY)) !== undefined) {
     if (touches(gaps, PROMISES) || (await Promise.all(OF_THE_CLUSTER.map(isLost))).includes(true))
       throw unbounded('what the node knows of its cluster, or has promised to it');
@@ -55,13 +65,13 @@ export async function replaceLost(damage: Damage, options: LossOptions): Promise
   if (touches(gaps, ALL_RECORDS) && touches(gaps, ALL_SEGMENT_ENTRIES))
     throw unbounded('both copies of the names of some keys');
 
-  // The saved trees count the lost records.
+  // Delete the saved Merkle trees, because they include the lost records.
   const replacements: Replacement[] = [...proven, [meta.TREES_KEY]];
   for (const entry of freshEntries(options)) if (await isLost(entry[0])) replacements.push(entry);
   return replacements.concat(await replaceRecords(damage, remains));
 }
 
-/** The remains of all bad blocks, without the entries that newer tables have replaced. */
+/** Examines all corrupt blocks, and omits the entries that newer tables have superseded. */
 async function examineBlocks(damage: Damage): Promise<BlockRemains> {
   const all: BlockRemains = { proven: [], gaps: [] };
   for (const block of damage.blocks) {
@@ -69,7 +79,7 @@ async function examineBlocks(damage: Damage): Promise<BlockRemains> {
     all.gaps.push(...gaps);
     for (const [key, value] of proven) {
       if ((await damage.get(key)) !== 'lost') continue;
-      // If the read can have failed at another bad block, a newer entry may exist.
+      // If the read may have failed at another corrupt block, that block may hold a newer entry.
       if (damage.blocks.some((other) => other !== block && has(other, key)))
         all.gaps.push({ gte: key, lt: keyAfter(key) });
       else all.proven.push([key, value]);
@@ -82,6 +92,7 @@ async function isLostIn(damage: Damage, gaps: StoreRange[], key: Uint8Array): Pr
   return gaps.some((gap) => has(gap, key)) && (await damage.get(key)) === 'lost';
 }
 
+/** Builds the replacements for metadata that can be recreated or deleted if it is lost. */
 function freshEntries(options: LossOptions): Replacement[] {
   const { clusterId, clusterName, nodeId } = options.identity;
   const { IDENTITY_KEY, FORMAT_KEY, INCARNATION_KEY, SERVING_STATE_KEY } = meta;
@@ -99,8 +110,9 @@ function freshEntries(options: LossOptions): Replacement[] {
 }
 
 /**
- * Each key is stored twice, with its record and in the index of segments, and both are written and
- * deleted together. So either copy names the keys that the other has lost, and says whether they exist.
+ * Builds the replacements for lost records and segment index entries. Each key is stored twice,
+ * with its record and in the segment index, and both copies are written and deleted together.
+ * Either copy therefore names the keys that the other has lost, and shows whether they exist.
  */
 async function replaceRecords(
   damage: Damage,
@@ -126,14 +138,15 @@ async function replaceRecords(
   await checkAll(proven.map(([key]) => key));
   if (touches(gaps, ALL_RECORDS)) await damage.visitKeys(ALL_SEGMENT_ENTRIES, checkAll);
   if (touches(gaps, ALL_SEGMENT_ENTRIES)) await damage.visitKeys(ALL_RECORDS, checkAll);
-  // If a deletion is lost, only the older entry below it may still have the key.
+  // If a deletion was lost, the key may survive only in the older entry that it masked.
   for (const block of damage.blocks) await damage.visitKeys(block, checkAll);
   return [...found.values()];
 }
 
 /**
- * The values in the bad blocks that may belong to `key`. Damage to one key spreads to all that share
- * its prefix, but a record's checksum tells its key. So every value is included that is cheap to check.
+ * Returns the values in the corrupt blocks that may belong to `key`. Damage to one key spreads to
+ * all keys that share its prefix, but a record's checksum identifies its key. Every value that is
+ * cheap to check is therefore included.
  */
 function parsedValuesOf({ blocks }: Damage, key: Uint8Array): Uint8Array[] {
   const runs = blocks.filter((block) => has(block, key)).flatMap((block) => block.runs);

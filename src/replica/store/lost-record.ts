@@ -1,17 +1,18 @@
 import { compareRecords, HEADER_BYTES, isIntact } from '../../core/records/record.js';
 
-// A record that a bad block may have held is replaced by a placeholder. The placeholder fails the
-// checksum of a record, so every release takes it for a damaged one. It wraps the records of the key
-// that have survived, because they may be stale, but may also be the only copies:
+// The placeholder that replaces a record which a corrupt LevelDB block may have held (see
+// lost-entries.ts). A placeholder fails the record checksum, so every release treats it as a
+// corrupt record and repairs it. It wraps the key's surviving records, which may be stale but may
+// also be the only copies:
 //
-//   25 zeros | length (4) | a record from the bad block, or nothing | the entry below, or nothing
+//   25 zeros | length (4) | a record from the corrupt block, or nothing | older entry, or nothing
 //
-// The entry below is a record, or another placeholder.
+// The older entry is what the key has in lower LevelDB tables: a record, or another placeholder.
 
 const MARK = Buffer.alloc(HEADER_BYTES);
 const RECORD_AT = MARK.length + 4;
 
-/** A placeholder without the entry below, which the store appends. */
+/** Encodes a placeholder without the older entry, which the store appends. */
 export function encodePlaceholder(record: Uint8Array | undefined): Uint8Array {
   const head = Buffer.alloc(RECORD_AT);
   head.writeUInt32BE(record?.length ?? 0, MARK.length);
@@ -22,7 +23,9 @@ export function isPlaceholder(stored: Uint8Array): boolean {
   return stored.length >= RECORD_AT && MARK.equals(stored.subarray(0, MARK.length));
 }
 
-/** The newest record that passes its checksum among these entries of a key, and inside them. */
+/**
+ * Returns the newest intact record among these entries of a key, including records in placeholders.
+ */
 export function findSurvivor(
   keyHash: number,
   entries: readonly Uint8Array[],

@@ -1,3 +1,6 @@
+// The metadata entries in a node's LevelDB store: their keys, and the functions that read and write
+// them. Every value is *sealed*, that is, prefixed with a checksum.
+
 import { encodeUint48 } from '../../core/bytes.js';
 import { hash32 } from '../../core/records/hash.js';
 import { readU32, writeU32 } from '../../core/records/version.js';
@@ -9,14 +12,14 @@ import { KvError } from '../../core/errors.js';
 export const FORMAT_KEY = metaKey('format');
 /** The finalized features, as JSON (folder-format.ts). Absent in format 4. */
 export const NEEDS_KEY = metaKey('needs');
-/** Whose folder it is: JSON of cluster id, cluster name and node id. */
+/** The folder's owner: the cluster id, cluster name and node id, as JSON. */
 export const IDENTITY_KEY = metaKey('identity');
 /**
- * Which cluster it belongs to, and how the node voted on that (cluster-identity.ts). Earlier
- * releases ignore it.
+ * The cluster's random identity, and this node's votes on it (cluster-identity.ts). Earlier
+ * releases ignore this entry.
  */
 export const CLUSTER_KEY = metaKey('cluster');
-/** The incarnation of the folder (core/cluster/incarnation.ts). */
+/** The id that the node changes whenever it loses data (core/cluster/incarnation.ts). */
 export const INCARNATION_KEY = metaKey('incarnation');
 /** Whether the node may serve from the folder, and why not, as JSON (serving-state.ts). */
 export const SERVING_STATE_KEY = metaKey('standing');
@@ -24,34 +27,36 @@ export const SERVING_STATE_KEY = metaKey('standing');
 export const PEERS_KEY = metaKey('peers');
 /** The roles and revocations that the node read last (maintenance/access-watch.ts). */
 export const SAVED_ACCESS_KEY = metaKey('access');
-/** The member list, the vote on the next one, and the partition states (list-store.ts). */
+/** The member list, the votes on the next one, and the partition states (`MemberListStore`). */
 export const MEMBER_LIST_KEY = metaKey('member-list');
-/** Where the members are (maintenance/members/address-book.ts). */
+/** The members' addresses (maintenance/members/address-book.ts). */
 export const ADDRESSES_KEY = metaKey('addresses');
 /** The features of each member's release (maintenance/members/member-features.ts). */
 export const MEMBER_FEATURES_KEY = metaKey('member-features');
 /** About how many bytes a compaction would free, in decimal (maintenance/tombstones/reclaim.ts). */
 export const RELEASED_KEY = metaKey('released');
-/** The moment of the last completed backup, in decimal (snapshots/snapshots.ts). */
+/** The snapshot time of the last completed backup, in decimal (snapshots/snapshots.ts). */
 export const LAST_BACKUP_KEY = metaKey('last-backup');
-/** The same for the last backup that has no roles and revocations. */
+/** The snapshot time of the last backup that omitted roles and revocations. */
 export const LAST_BACKUP_WITHOUT_ROLES_KEY = metaKey('last-backup-without-roles');
-/** Exists from a clean stop until the next start. */
+/** A marker that exists from a clean shutdown until the next start. */
 export const CLEAN_STOP_KEY = metaKey('clean-stop');
-/** How many batches have been committed, a number; absent: none. */
+/** The sequence number of the last committed batch; 0 if absent. */
 export const COMMIT_COUNTER_KEY = metaKey('commit-counter');
 /** The commit counters at which the node was started (starts.ts). */
 export const STARTS_KEY = metaKey('starts');
-/** The highest wall time that a version of the node may have; absent: 0 (clock-bound.ts). */
+/**
+ * The highest wall time that a version issued by this node may have; 0 if absent (clock-bound.ts).
+ */
 export const CLOCK_BOUND_KEY = metaKey('clock-bound');
 /**
- * The hash trees at the last clean stop: the commit counter (6 bytes), and the set of partitions
- * that have an entry. Trees under the name `trees` are ignored: the releases that write it can have
- * stale reads (io/level/snapshot-gate.ts), which make a tree wrong.
+ * The Merkle trees saved at the last clean shutdown: the commit counter (6 bytes), and the set of
+ * partitions that have an entry. An entry under the old name `trees` is ignored, because the
+ * releases that write it can have stale reads (io/level/snapshot-gate.ts), which make a tree wrong.
  */
 export const TREES_KEY = metaKey('trees-2');
 
-/** The tree of one partition, as `Trees.save` returns it. */
+/** Builds the key of one partition's saved tree, whose value comes from `Trees.save`. */
 export function treeKey(partition: number): Uint8Array {
   return metaKey(`tree-${partition}`);
 }
@@ -59,7 +64,9 @@ export function treeKey(partition: number): Uint8Array {
 const SEAL_BYTES = 4;
 const NUMBER_BYTES = 6;
 
-/** A value with a checksum over the value and its key. LevelDB does not verify what it reads. */
+/**
+ * Prefixes the value with a checksum over it and its key, since LevelDB does not verify its reads.
+ */
 export function seal(key: Uint8Array, value: Uint8Array): Uint8Array {
   const sealed = Buffer.allocUnsafe(SEAL_BYTES + value.length);
   writeU32(sealed, 0, hash32(value, hash32(key)));
@@ -71,13 +78,13 @@ export function sealJson(key: Uint8Array, value: object): Uint8Array {
   return seal(key, Buffer.from(JSON.stringify(value)));
 }
 
-/** As {@link readMeta}, for what {@link sealJson} has written. */
+/** Like {@link readMeta}, for a value written with {@link sealJson}. */
 export async function readJson<T>(store: Store, key: Uint8Array): Promise<T | undefined> {
   const bytes = await readMeta(store, key);
   return bytes && (JSON.parse(bytes.toString()) as T);
 }
 
-/** A whole number of up to 48 bits, sealed. */
+/** Seals an unsigned integer of up to 48 bits. */
 export function sealNumber(key: Uint8Array, value: number): Uint8Array {
   return seal(key, encodeUint48(value));
 }
@@ -103,7 +110,7 @@ function checked(key: Uint8Array, sealed: Uint8Array | undefined): Buffer | unde
   return value;
 }
 
-/** The value in `sealed`, as a view; undefined if it fails its checksum. */
+/** Returns a view of the value in `sealed`, or undefined if it fails its checksum. */
 export function unseal(key: Uint8Array, sealed: Uint8Array): Buffer | undefined {
   const value = sealed.subarray(SEAL_BYTES);
   if (sealed.length < SEAL_BYTES || readU32(sealed, 0) !== hash32(value, hash32(key))) {
@@ -126,9 +133,9 @@ function damaged(key: Uint8Array): StoreError {
 }
 
 /**
- * Returns the commit counter of a reopened store, if it has every synced batch. One with fewer must
- * not answer for this replica: its folder was removed, its volume is not mounted, or its log was
- * damaged.
+ * Returns the commit counter of a reopened store, and throws if it is below `synced`. A store that
+ * lacks synced batches must not serve: its folder was removed, its volume is not mounted, or its
+ * write-ahead log was damaged.
  */
 export async function requireCommits(store: Store, synced: number): Promise<number> {
   const commitCounter = await readMetaNumber(store, COMMIT_COUNTER_KEY);

@@ -1,3 +1,7 @@
+// The state of one sweep (sweep.ts): a pass over a partition's records on disk, one Merkle tree
+// leaf (*segment*) at a time. It recomputes the segments' digests and the record counts, and
+// compares the digests with the in-memory tree.
+
 import { HashTree } from '../../core/hash-tree.js';
 import { isTombstone } from '../../core/records/record.js';
 import type { Recount, Trees } from '../merkle/trees.js';
@@ -5,23 +9,26 @@ import type { Recount, Trees } from '../merkle/trees.js';
 export interface SweepResult {
   /** Intact records that were kept. */
   readonly records: number;
-  /** How many of these are not tombstones, and their bytes before compression. */
+  /** The number of kept records that are not tombstones. */
   readonly keys: number;
+  /** The size of those records and their keys, before compression. */
   readonly keyBytes: number;
   /** Records that were removed. */
   readonly dropped: number;
   /** Damaged records. The replica remembers their keys. */
   readonly corrupt: number;
-  /** Segments without damaged records whose digest differs from the disk. */
+  /** Segments whose digest differs from the disk although they have no damaged record. */
   readonly differing: number;
 }
 
+/** For each step, call `add` or `addCorrupt` for each record, then `check` and `advance`. */
 export class PartitionSweep {
   /** The first segment that has not been checked. */
   next = 0;
   readonly #recount: Recount;
   /** The digests of the records on disk. */
   readonly #disk = new HashTree();
+  /** The segments that have a damaged record. */
   readonly #corrupt = new Set<number>();
   readonly #result = { records: 0, keys: 0, keyBytes: 0, dropped: 0, corrupt: 0, differing: 0 };
 
@@ -44,7 +51,7 @@ export class PartitionSweep {
       this.#recount.counts.add(segment, record);
       if (!isTombstone(record)) {
         this.#result.keys += 1;
-        // The index has a second copy of the key.
+        // The key counts twice, because the segment index stores a second copy of it.
         this.#result.keyBytes += record.length + 2 * key.length;
       }
     }
@@ -57,8 +64,9 @@ export class PartitionSweep {
   }
 
   /**
-   * Compares the trees with the disk, for all segments before `until`. Their records must have
-   * been added, and those to be removed must still be in the trees.
+   * Compares the tree with the disk for the segments before `until`. A segment with a damaged
+   * record gets the digest of its intact ones. The segments' records must have been added, and
+   * those to be removed must still be in the tree.
    */
   check(until: number): void {
     for (let segment = this.next; segment < until; segment++) {
@@ -69,15 +77,15 @@ export class PartitionSweep {
   }
 
   /**
-   * The segments before `until` are finished, and removed records are out of the trees. From now
-   * on the count follows changes of these segments.
+   * Marks the segments before `until` as finished, once the removed records are out of the tree.
+   * From now on, writes to these segments update the new counts.
    */
   advance(until: number): void {
     this.next = until;
     this.#recount.countedTo = until;
   }
 
-  /** False if the trees are being rebuilt. Then they must be neither compared nor changed. */
+  /** False if the trees are being rebuilt. They must then be neither compared nor changed. */
   get isValid(): boolean {
     return this.#recount.isValid;
   }

@@ -12,14 +12,18 @@ import {
 import type { DiskMeter } from '../../io/observations.js';
 
 /**
- * A store that can be reopened while others use it. After a failed sync nobody knows what is on
- * disk until LevelDB has read its log again. While it is closed, every call fails with a
+ * Wraps the replica's store so that it can be reopened while other components hold references to
+ * it. The group commit reopens it after a failed sync, because the disk's contents are unknown
+ * until LevelDB has replayed its log. While the store is closed, every call fails with a
  * {@link StoreError}.
  */
 export class ReopeningStore implements Store {
-  /** Times the lookups. Whoever commits to this store tells it of the phases. */
+  /** Measures the latency of lookups. The group commit also reports its phases to this meter. */
   meter: DiskMeter | undefined;
-  /** What memory knows of the stored values. Every {@link getMany} passes it to the store. */
+  /**
+   * Returns the prefix that a key's value is expected to have, if it is cached. Every
+   * {@link getMany} passes this to the store.
+   */
   expected: ExpectedPrefix | undefined;
   readonly #opener: StoreOpener;
   #store: Store | undefined;
@@ -36,10 +40,10 @@ export class ReopeningStore implements Store {
   }
 
   /**
-   * Closes and opens the store. It is used again once `verify` has found that it has the same
-   * data. Returns false, and changes nothing, if the disk has no room to reopen it. Reads then go
-   * on with the store as it was, which never shows a batch whose sync has failed. Rejects if
-   * opening or verifying fails; it can be tried again.
+   * Closes and reopens the store, which is used again once `verify` has confirmed that it has the
+   * same data. Returns false, and changes nothing, if the disk lacks the space to reopen it. Reads
+   * then continue on the old handle, which never shows a batch whose sync has failed. Rejects if
+   * opening or verifying fails, in which case the call can be retried.
    */
   async reopen(verify: (store: Store) => Promise<void>): Promise<boolean> {
     if (this.#store !== undefined) {
@@ -71,8 +75,7 @@ export class ReopeningStore implements Store {
   async getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     this.reads += keys.length;
     const found = await this.#open().getMany(keys, this.expected);
-    // The caller takes undefined for an absent key. If values were missing, it would take a
-    // stored key for a new one.
+    // Callers treat undefined as an absent key, so a short result would make stored keys look new.
     if (found.length === keys.length) return found;
     throw new StoreError('failed', `it gave ${found.length} values for ${keys.length} keys`);
   }

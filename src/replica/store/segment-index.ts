@@ -1,3 +1,8 @@
+// Reads the *segment index*: the LevelDB entries that list the keys in each Merkle tree leaf
+// (*segment*) of a partition. Anti-entropy, scrubs and tombstone GC use it to visit a segment's
+// records without scanning the whole store. An entry is represented by its store key (see
+// layout.ts).
+
 import { hash32 } from '../../core/records/hash.js';
 import { pagesOf, type Store } from '../../io/ports/store.js';
 import { recordKey, segmentEntries, segmentOfEntry, userKeyOfEntry } from './layout.js';
@@ -7,12 +12,14 @@ const ENTRIES_AT_ONCE = 512;
 /** Opening a cursor costs about as much as skipping this many entries. */
 const ENTRIES_FOR_A_CURSOR = 64;
 const RUNS_AT_ONCE = 4;
-/** How many whole records are read at once, at first and at most. Fewer if they are large. */
+/**
+ * The initial and maximum number of records per read. It is halved after a read above LARGE_BYTES.
+ */
 const FIRST_RECORDS = 8;
 const MAX_RECORDS = 32;
 const LARGE_BYTES = 256 * 1024;
 
-/** All entries of the segments from `from` up to `until`, as {@link readPage} reads them. */
+/** Reads all entries of the segments from `from` to `until` (exclusive). */
 export async function readSegments(
   store: Store,
   partition: number,
@@ -22,17 +29,16 @@ export async function readSegments(
   return (await readPage(store, partition, from, until, Infinity)).entries;
 }
 
-/** Entries of the index in order, of whole segments, up to segment `until` (exclusive). */
+/** The entries of complete segments, in order, up to segment `until` (exclusive). */
 export interface IndexPage {
   readonly entries: readonly Uint8Array[];
   readonly until: number;
 }
 
 /**
- * Reads the entries of these segments, which must be in ascending order. Opening a cursor costs
- * as much as reading some entries, so segments that lie close together are read in one go, with
- * everything between them. `density` is about how many entries a segment has. Rejects with a
- * StoreError.
+ * Yields the entries of each of these segments, which must be in ascending order. Opening a cursor
+ * costs as much as reading many entries, so nearby segments are read with one cursor, along with
+ * everything between them. `keysPerSegment` is the estimated average. Rejects with a StoreError.
  */
 export async function* readScattered(
   store: Store,
@@ -54,7 +60,7 @@ export async function* readScattered(
   }
 }
 
-/** Splits the segments into runs that are read in one go: not too long, and without wide gaps. */
+/** Splits the segments into runs that each use one cursor: not too long, and without wide gaps. */
 function runsOf(segments: readonly number[], density: number): readonly (readonly number[])[] {
   const runs: number[][] = [];
   for (const segment of segments) {
@@ -108,12 +114,14 @@ export async function readPage(
   return { entries, until };
 }
 
-/** A key in the index, with its record. */
+/** An entry of the segment index, with its record. */
 export interface IndexedRecord {
   readonly entryKey: Uint8Array;
   readonly key: Uint8Array;
   readonly keyHash: number;
-  /** The record as it is on disk, damaged or not; undefined if there is none. */
+  /**
+   * The record as it is on disk, even if corrupt; or the read error; or undefined if there is none.
+   */
   readonly record: Lookup;
 }
 

@@ -1,30 +1,38 @@
+// Records a node's recent starts, so that it can detect commits that it lost between runs. Each
+// batch written to disk gets the next *commit counter*, and other nodes remember the last counter
+// that they saw. At each start, the counter jumps far ahead. A remembered counter that falls into
+// such a gap reveals a lost commit.
+
 import type { Start } from '../../io/messages/peer-rpcs.js';
 import type { Random } from '../../io/ports/random.js';
 
-/** More commits than can be lost unnoticed, and few enough for millions of starts in 48 bits. */
+/**
+ * The minimum jump: more commits than can be lost unnoticed, yet 48 bits allow millions of starts.
+ */
 const LEAP = 2 ** 24;
+/** The size of the random number that is added to the jump. */
 const LEAP_BYTES = 3;
 /**
- * The most starts that are remembered. A peer that was away for more starts than this cannot
+ * The maximum number of recorded starts. A peer that was away for more starts than this cannot
  * reveal commits that were lost before them.
  */
 const MOST_STARTS = 64;
 
 /**
- * The commit counter continues from far above the last one in the folder.
+ * Creates the entry for a new start, whose counter is far above `found`, the last one in the
+ * folder.
  *
- * The folder may be an old copy, or the disk may have lost commits that it had acknowledged: a
- * torn log looks the same in both cases. Without the gap, new commits would get the numbers of
- * the lost ones, and nobody would notice. With it, the lost numbers are never used again. If
- * another node remembers one of them, this one knows that it has lost data. The width of the gap
- * is random, so that two processes that start from copies of one folder differ, too.
+ * The folder may be an old copy, or the disk may have lost commits that it had acknowledged. A torn
+ * log looks the same in both cases. Without the gap, new commits would reuse the numbers of the
+ * lost ones, and the loss would go unnoticed. The gap's width is random, so that two processes that
+ * start from copies of one folder also differ.
  */
 export function beginAfter(found: number, random: Random): Start {
   const chance = Buffer.from(random.bytes(LEAP_BYTES)).readUIntBE(0, LEAP_BYTES);
   return { found, commitCounter: found + LEAP + chance };
 }
 
-/** Whether a commit that another node remembers was lost before one of these starts. */
+/** Returns whether a commit that another node remembers was lost before one of these starts. */
 export function lacksCommit(starts: readonly Start[], remembered: number): boolean {
   return starts.some(
     ({ found, commitCounter }) => found < remembered && remembered < commitCounter,

@@ -9,25 +9,26 @@ import type { Trees } from '../merkle/trees.js';
 import type { OpenRecords } from '../paxos/open-records.js';
 import { rebuildAdvice } from '../../core/rebuild-advice.js';
 
-/** Records read and checked in one turn of the event loop: about a millisecond. */
+/** The records to read and verify in one turn of the event loop: about a millisecond of work. */
 const RECORDS_PER_TURN = 250;
 
 /**
- * Fills the index of keys by a walk over the store in the background. Until it has ended, a key that
- * the index lacks may be on disk. The same walk rebuilds the hash trees if they are not ready.
+ * Loads the in-memory key index by scanning all records in the background, at startup and whenever
+ * the index has been discarded. Until the load is complete, a key that is missing from the index
+ * may still be on disk. The same scan rebuilds the Merkle trees if they are not ready.
  */
 export class StoredKeys {
-  /** Counts the calls of {@link clear}. A walk ends when this changes. */
+  /** Counts the calls of {@link clear}. A load stops when this changes. */
   #generation = 0;
-  /** Whether the index has been told of all keys. */
+  /** Whether every key on disk has been offered to the index. */
   complete = false;
-  /** The last walk could not read everything. Another one is needed. */
+  /** Whether the last load could not read everything, so that another one is needed. */
   walkFailed = false;
   #walk: Promise<unknown> = Promise.resolve();
-  /** How many records had been repaired when the walk began. */
+  /** How many records had been repaired when the load began. */
   #repaired = 0;
 
-  /** `onCorrupt` is called for the damaged records that a walk finds. */
+  /** `onCorrupt` is called for each corrupt record that a load finds. */
   constructor(
     private readonly store: Store,
     private readonly log: Log,
@@ -38,7 +39,7 @@ export class StoredKeys {
     private readonly onCorrupt: (key: Uint8Array, keyHash: number) => void,
   ) {}
 
-  /** Empties the index, and stops a walk in progress. */
+  /** Empties the index, and stops any load in flight. */
   clear(): void {
     this.index.clear();
     this.#generation += 1;
@@ -47,20 +48,20 @@ export class StoredKeys {
   }
 
   /**
-   * Starts a walk over a snapshot, which is taken within this call. No batch may be in progress.
-   * So the snapshot has everything that was written before, and writers tell the index of
-   * everything that comes later.
+   * Starts a load from a store snapshot, which is taken synchronously. No batch may be in flight.
+   * The snapshot thus has every earlier write, and writers add every later one to the index
+   * themselves.
    */
   walk(): void {
     this.clear();
     this.#repaired = this.corrupt.repaired;
     const rebuildTrees = !this.trees.ready;
     if (rebuildTrees) this.trees.clear();
-    // A walk that was stopped still uses its view for a moment.
+    // A load that was stopped still uses its snapshot briefly, so `stop` must wait for it too.
     this.#walk = Promise.all([this.#walk, this.#addStored(this.#generation, rebuildTrees)]);
   }
 
-  /** Resolves when nothing here uses the store any more. */
+  /** Stops loading, and resolves when the store is no longer in use. */
   async stop(): Promise<void> {
     this.clear();
     await this.#walk;
@@ -68,8 +69,8 @@ export class StoredKeys {
 
   async #addStored(generation: number, rebuildTrees: boolean): Promise<void> {
     try {
-      // A plain cursor skips a block that it cannot read, shows the older records below it, and
-      // fails only at its end. A view fails before it returns them.
+      // A plain cursor skips an unreadable block, returns the older records that it masked, and
+      // fails only at the end. A view fails before it returns them.
       const view = this.store.view();
       try {
         const cursor = view.cursor(ALL_RECORDS);
@@ -100,8 +101,8 @@ export class StoredKeys {
     const key = userKeyOf(storeKey);
     const keyHash = hash32(key);
     if (!isIntact(keyHash, record)) {
-      // The snapshot shows no repair, and this record may have had one. If not, a read or the scrub
-      // finds the damage.
+      // If any record was repaired since the snapshot, it may have been this one. If it was not, a
+      // read or the scrub will find the corruption.
       if (this.corrupt.repaired === this.#repaired) this.onCorrupt(key, keyHash);
       else this.index.leaveOut(key);
       return;

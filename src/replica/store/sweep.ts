@@ -1,3 +1,7 @@
+// Verifies and repairs a replica's records on disk. A *sweep* reads all records of a partition, one
+// Merkle tree leaf (*segment*) at a time. Scrubs use it to detect corruption, and membership
+// changes use it to delete a partition.
+
 import { HashTree, SEGMENTS, segmentOf } from '../../core/hash-tree.js';
 import { hash32 } from '../../core/records/hash.js';
 import { compareKeys } from '../../core/scans/key-range.js';
@@ -22,32 +26,36 @@ import { indexedRecords, readPage, readSegments } from './segment-index.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
- * A step reads whole segments, and stops after the one in which it has read this much: a few
- * milliseconds of disk time.
+ * A step reads whole segments, and stops after the one in which it reaches either limit. That takes
+ * a few milliseconds of disk time.
  */
 const STEP_RECORDS = 256;
 const STEP_BYTES = 1024 * 1024;
 const KEYS_AT_ONCE = 1_000;
-/** Fewer than keys, because whole records are read. */
+/** This is lower than KEYS_PER_READ, because whole records are read. */
 const RECORDS_AT_ONCE = 32;
-/** The longest rest, even after a slow step, because other sweeps are waiting. */
+/** The maximum pause, even after a slow step, because other sweeps may be waiting. */
 const MAX_REST_MS = 500;
 
 export interface SweepOptions {
   /** Which records to remove. Default: none. */
   readonly drop?: (record: Uint8Array) => boolean;
-  /** After each step, rest for as long as it took, up to a bound. */
+  /**
+   * Whether to throttle the sweep, by pausing after each step for as long as it took, up to a
+   * limit.
+   */
   readonly rests?: boolean;
   /** Aborts the sweep after the current step. It then rejects with the signal's reason. */
   readonly signal?: AbortSignal;
 }
 
 /**
- * Walks over all records of a partition, segment by segment. It compares the hash trees with the
- * disk, counts the records again, and removes those that are to go.
+ * A sweep compares the Merkle tree with the disk, recounts the records, and removes those that
+ * `drop` selects.
  *
- * A sweep of a whole partition would keep writes waiting. So it goes in small steps that run
- * between group commits. Sweeps run one at a time; repairs run between their steps.
+ * Sweeping a whole partition at once would block writes for too long, so a sweep proceeds in small
+ * steps between group commits. Sweeps run one at a time, and record repairs run between their
+ * steps.
  */
 export class Sweeper {
   #last: Promise<unknown> = Promise.resolve();
@@ -66,9 +74,9 @@ export class Sweeper {
   ) {}
 
   /**
-   * About how many bytes all keys take that are not deleted. The average comes from the
-   * partitions that have been swept; a few are enough, because keys are spread over partitions by
-   * hash. Undefined if none has been swept, or the trees are not ready.
+   * The estimated total size of all records that are not tombstones. The average size comes from
+   * the partitions that have been swept. A few are enough, because keys are spread over partitions
+   * by hash. Undefined if none has been swept, or the trees are not ready.
    */
   get liveBytes(): number | undefined {
     const { trees } = this.known;
@@ -81,14 +89,14 @@ export class Sweeper {
     return Math.round((bytes / keys) * (records - tombstones));
   }
 
-  /** Whether the last walk over all records met something unreadable: see {@link walkAgain}. */
+  /** Whether the last load of the key index hit unreadable data: see {@link reloadIndex}. */
   get needsWalk(): boolean {
     return this.known.storedKeys.walkFailed;
   }
 
   /**
-   * Sweeps one partition. Undefined if the trees are not ready, or were cleared meanwhile. If a
-   * segment has a damaged record, its digest becomes that of its other records. Rejects with a
+   * Sweeps one partition. Returns undefined if the trees are not ready, or were cleared in the
+   * meantime. A segment with a damaged record gets the digest of its other records. Rejects with a
    * StoreError or a KvError, or when it is aborted.
    */
   sweep(partition: number, options: SweepOptions = {}): Promise<SweepResult | undefined> {
@@ -96,9 +104,10 @@ export class Sweeper {
   }
 
   /**
-   * Replaces the damaged record of `key` by `record` (undefined: by nothing), and computes the
-   * digest of its segment again. If the record on disk can be read after all, it stays. Undefined
-   * if the trees are not ready, and nothing was done. Rejects with a StoreError or a KvError.
+   * Replaces the damaged record of `key` with `record`, or deletes it if that is undefined, and
+   * recomputes its segment's digest. If the record on disk turns out to be intact, it is kept. Does
+   * nothing and returns undefined if the trees are not ready. Rejects with a StoreError or a
+   * KvError.
    */
   async repair(
     key: Uint8Array,
@@ -134,21 +143,27 @@ export class Sweeper {
     return result;
   }
 
-  /** The intact but possibly stale record that a bad block has left of `key`. Rejects with a StoreError. */
+  /**
+   * Reads the intact but possibly stale record of `key`, if any, that survived a corrupt block
+   * (lost-record.ts). Rejects with a StoreError.
+   */
   async readSurvivor(key: Uint8Array, keyHash: number): Promise<Uint8Array | undefined> {
     const stored = await this.store.get(recordKey(key));
     return stored && isPlaceholder(stored) ? findSurvivor(keyHash, [stored]) : undefined;
   }
 
-  /** Starts another walk over all records, which fills the index, and any trees not yet ready. */
+  /**
+   * Starts another background scan of all records, which fills the key index and any unfinished
+   * trees.
+   */
   walkAgain(): Promise<void> {
     return this.commit.alone(async () => this.known.walk());
   }
 
   /**
-   * Repairs trees and index when they disagree with the disk: adds entries that the index of
-   * segments lacks, and has the trees computed again from all records. Resolves when that walk
-   * has begun. Rejects with a StoreError or a KvError, or when it is aborted.
+   * Repairs the trees and the segment index when they disagree with the disk. Adds the missing
+   * index entries, and starts recomputing the trees from all records. Resolves when that has begun.
+   * Rejects with a StoreError or a KvError, or when it is aborted.
    */
   rebuild(signal?: AbortSignal): Promise<void> {
     return this.#inTurn(() => this.#rebuild(signal));
@@ -177,7 +192,10 @@ export class Sweeper {
     return result;
   }
 
-  /** Checks whole segments from `sweep.next` on. */
+  /**
+   * Checks whole segments, from `sweep.nextSegment` on. Returns the function to call after the
+   * sync.
+   */
   async #step(sweep: PartitionSweep, batch: StoreBatch): Promise<() => void> {
     const { partition, next } = sweep;
     const { entries, until } = await readPage(this.store, partition, next, SEGMENTS, STEP_RECORDS);
@@ -197,12 +215,13 @@ export class Sweeper {
         sweep.addCorrupt(segment);
       } else if (record === undefined) {
         batch.del(entryKey);
-        // If the trees count the missing record, their rebuild fixes that.
+        // If the trees still include the missing record, their rebuild fixes that.
         this.known.forget(key, keyHash);
       } else if (sweep.add(segment, key, record)) {
         onDone.push(this.commit.remove(batch, key, keyHash, record));
       } else {
-        // Damage may have hidden the key while its block was loaded, and a write may have ended that.
+        // Corruption may have hidden the key when the sorted key cache was loaded, and a later
+        // write may have made it visible again.
         this.known.sortedKeys.add(key);
       }
     }
@@ -218,7 +237,7 @@ export class Sweeper {
     if (record === undefined) {
       batch.del(recordKey(key)).del(entryKey);
     } else {
-      // Memory must not answer with the old record while the batch is written.
+      // Caches must not serve the old record while the batch is being written.
       this.known.forget(key, keyHash);
       batch.put(recordKey(key), record).put(entryKey, PRESENT);
     }
@@ -250,6 +269,7 @@ export class Sweeper {
     }
   }
 
+  /** Runs `work` after all earlier sweeps and rebuilds have finished. */
   #inTurn<T>(work: () => Promise<T>): Promise<T> {
     const done = this.#last.then(work);
     this.#last = done.catch(() => {});

@@ -1,17 +1,18 @@
 import type { Clock } from '../../io/ports/clock.js';
 
-/** Smaller steps ahead are followed at once. */
+/** Smaller forward steps are followed at once. */
 const STEP_MS = 1_000;
 const TRUST_AFTER_MS = 24 * 3_600_000;
 
 /**
- * The wall clock for decisions that cannot be undone. If the wall clock jumps ahead while the
- * node runs, it may be wrong. So a jump ahead is followed only after it has lasted for a day. A
- * step back is followed at once.
+ * A wall clock for irreversible decisions, such as garbage-collecting tombstones and expired
+ * values. If the system clock jumps ahead while the node runs, it may be wrong, so this clock
+ * follows a forward jump only after it has lasted for a day. It follows a backward step at once.
  */
 export class CautiousClock {
-  /** The wall clock that is followed, minus the monotonic clock. */
+  /** The offset of the trusted wall time from the monotonic clock. */
   #baseMs: number;
+  /** The monotonic time at which the current forward jump was first seen, if there is one. */
   #aheadSinceMs: number | undefined;
 
   constructor(private readonly clock: Clock) {

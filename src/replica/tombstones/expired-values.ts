@@ -1,3 +1,8 @@
+// Frees the space of expired values while a replica is down, which stalls ordinary tombstone GC.
+// Each value is replaced locally with an *expiry tombstone*: the same record and version without
+// the value. maintenance/tombstones/expiry-pass.ts schedules this, and README.md explains why it is
+// safe.
+
 import { SEGMENTS } from '../../core/hash-tree.js';
 import { expiryTombstoneOf, isExpired } from '../../core/records/expiry.js';
 import { isHidden } from '../../core/records/horizon.js';
@@ -9,7 +14,7 @@ import { indexedRecords, readScattered } from '../store/segment-index.js';
 import type { DropTimes } from '../merkle/drop-times.js';
 import type { HiddenRecordsOptions } from './hidden-records.js';
 
-/** About how many keys a step looks at. It then waits until their tombstones are on disk. */
+/** The approximate number of keys per step. Each step waits until its tombstones are on disk. */
 const STEP_KEYS = 256;
 
 export type TombstoneCopy = Pick<ApplyCall, 'key' | 'keyHash' | 'record' | 'horizon'>;
@@ -23,7 +28,6 @@ interface Replacement {
   readonly signal: AbortSignal;
 }
 
-/** Replaces expired values with expiry tombstones. README.md explains why that is safe. */
 export class ExpiredValues {
   /** How many values have been replaced since the start. */
   replaced = 0;
@@ -31,8 +35,9 @@ export class ExpiredValues {
   constructor(private readonly options: Pick<HiddenRecordsOptions, 'table' | 'store' | 'known'>) {}
 
   /**
-   * Reads only the segments in which a value may have expired. A value that cannot be replaced now
-   * is found again by the next call. Rejects with a StoreError, or when it is aborted.
+   * Replaces the expired values of one partition. Reads only the segments (Merkle tree leaves) in
+   * which a value may have expired. A value that cannot be replaced now is found again by the next
+   * call. Rejects with a StoreError, or when it is aborted.
    */
   async replace(replacement: Replacement): Promise<void> {
     const { partition, untilMs, signal } = replacement;
@@ -52,7 +57,10 @@ export class ExpiredValues {
     }
   }
 
-  /** The index entries of these segments, except those that memory knows to be no expiring value. */
+  /**
+   * Lists these segments' index entries, except those whose cached header rules out an expiring
+   * value.
+   */
   async #findCandidates(
     partition: number,
     segments: readonly number[],
@@ -69,14 +77,17 @@ export class ExpiredValues {
     return candidates;
   }
 
-  /** Replaces the expired values among these entries, and notes the times of those that stay. */
+  /**
+   * Replaces the expired values among these entries, and tracks the expiry times of those that
+   * remain.
+   */
   async #replaceAmong(
     entries: readonly Uint8Array[],
     times: DropTimes,
     { partition, untilMs, apply }: Replacement,
   ): Promise<void> {
     const { store, known, table } = this.options;
-    // As for every copy, the horizon is taken before the record is read.
+    // As with every copied record, the tombstone GC horizon must be read before the record.
     const horizon = table.of(partition).committed;
     const copies: (TombstoneCopy & { readonly segment: number })[] = [];
     for await (const { entryKey, key, keyHash, record } of indexedRecords(store, entries)) {

@@ -1,3 +1,8 @@
+// The last step of tombstone garbage collection: deleting records from the disk. Once a partition's
+// *horizon* (a version that all its replicas agree on) is committed, it *hides* the tombstones and
+// expired values below it, which then count as absent. horizons.ts calls this afterwards to free
+// their space.
+
 import { KvError } from '../../core/errors.js';
 import { SEGMENTS } from '../../core/hash-tree.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -15,9 +20,9 @@ import { segmentOfEntry, userKeyOfEntry } from '../store/layout.js';
 import { indexedRecords, readScattered } from '../store/segment-index.js';
 import type { HorizonTable } from './horizon-table.js';
 
-/** About how many keys a step looks at. Writes wait while it removes them. */
+/** The approximate number of keys per step. Writes wait while a step removes records. */
 const STEP_KEYS = 1_024;
-/** Writes also wait while a removal reads records again. These bound their number and bytes. */
+/** Writes also wait while a removal rereads records. These limit their number and size. */
 const REMOVAL_READS = 256;
 const REMOVAL_BYTES = 1024 * 1024;
 
@@ -32,18 +37,21 @@ export interface HiddenRecordsOptions {
 interface Pass {
   readonly partition: number;
   readonly horizon: Uint8Array;
+  /**
+   * For each segment (Merkle tree leaf), the earliest horizon that could hide one of its records.
+   */
   readonly times: DropTimes;
-  /** About how many keys a segment has. */
+  /** The estimated average. */
   readonly density: number;
 }
 
-/** Headers of records, by their entry of the segment index. */
+/** Record headers, keyed by their segment index entry. */
 type HeaderByEntry = Map<Uint8Array, Uint8Array>;
 
 /**
- * Removes the records that committed horizons hide. Nobody can see them any more, so this only
- * frees space. It reads only segments whose drop time has come, and writes go on while it reads.
- * If a crash or a failing disk interrupts it, those times are still due, and it goes on later.
+ * Removes hidden records in the background. It reads only the segments whose drop time the horizon
+ * has reached, and writes continue while it reads. If a crash or a disk failure interrupts it,
+ * those segments remain due, and are processed later.
  */
 export class HiddenRecords {
   readonly #waiting = new Set<number>();
@@ -56,20 +64,20 @@ export class HiddenRecords {
 
   constructor(private readonly options: HiddenRecordsOptions) {}
 
-  /** Removes soon what the committed horizon of the partition hides. */
+  /** Schedules the removal of the records that the partition's committed horizon hides. */
   drop(partition: number): void {
     if (!this.#mayHide(partition)) return;
     this.#waiting.add(partition);
     this.#work ??= this.#dropWaiting();
   }
 
-  /** Resolves when no hidden records are left, or the disk failed. */
+  /** Processes all partitions. Resolves when no hidden records are left, or the disk has failed. */
   async dropAll(): Promise<void> {
     for (let partition = 0; partition < PARTITIONS; partition++) this.drop(partition);
     await this.#work;
   }
 
-  /** Resolves when nothing here uses the store any more. */
+  /** Stops removing records, and resolves when the store is no longer in use. */
   async stop(): Promise<void> {
     this.#stopping = true;
     await this.#work;
@@ -121,7 +129,7 @@ export class HiddenRecords {
     times.raise();
   }
 
-  /** Removes the hidden records of these segments, and notes the drop times of the others. */
+  /** Removes the hidden records of these segments, and tracks the drop times of the others. */
   async #step(pass: Pass, segments: readonly number[]): Promise<void> {
     const { store, known } = this.options;
     const { moment } = known;
@@ -129,7 +137,7 @@ export class HiddenRecords {
     let hiddenBytes = 0;
     const judge = (entryKey: Uint8Array, record: Uint8Array): void => {
       if (!isHidden(record, pass.horizon)) return pass.times.note(segmentOfEntry(entryKey), record);
-      // A copy, because a view would keep the whole record in memory.
+      // Copy the header, because a view would keep the whole record in memory.
       hidden.set(entryKey, Uint8Array.from(headerOf(record)));
       hiddenBytes += record.length;
     };
@@ -152,8 +160,9 @@ export class HiddenRecords {
   }
 
   /**
-   * Takes records out of `hidden`, and removes those whose keys have not been written since.
-   * `moment` was taken before they were read. If memory cannot tell, they are read again.
+   * Takes some entries out of `hidden`, and deletes their records unless they have been overwritten
+   * since they were read. `changeSeq` was captured before that read. If the caches cannot tell
+   * whether a record has changed, it is read again.
    */
   #remove(hidden: HeaderByEntry, moment: number): Promise<void> {
     const { commit, known } = this.options;
@@ -183,7 +192,10 @@ export class HiddenRecords {
     });
   }
 
-  /** The intact records of these index entries. Rejects if a read fails, or the replica stops. */
+  /**
+   * Yields the intact records of these index entries. Rejects if a read fails, or the replica
+   * stops.
+   */
   async *#read(entries: readonly Uint8Array[]): AsyncGenerator<[Uint8Array, Uint8Array]> {
     const { store, known } = this.options;
     for await (const { entryKey, key, keyHash, record } of indexedRecords(store, entries)) {

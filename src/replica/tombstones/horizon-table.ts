@@ -1,3 +1,11 @@
+// The in-memory tombstone GC horizons of a replica, against which reads and writes are checked. A
+// *horizon* is the version up to which a partition's replicas drop tombstones. It advances in three
+// steps (core/records/horizon.ts):
+//
+// 1. Promised: new writes at or below it are rejected.
+// 2. Sealed: copies (records sent by hints or repair) at or below it are rejected too.
+// 3. Committed: tombstones and expired values below it count as absent.
+
 import { KvError } from '../../core/errors.js';
 import { invariant } from '../../core/invariant.js';
 import {
@@ -30,10 +38,11 @@ const COPY_BELOW_HORIZON = refused(
 );
 
 /**
- * The horizons of all partitions, in memory. These are enforced; the disk follows.
+ * Holds the horizons of all partitions. They are enforced from here, before they reach the disk.
  *
- * It also has a mark for each partition, which changes whenever a record at or below the promised
- * horizon does. By it a comparison of replicas can tell whether its result still holds.
+ * Each partition also has a *mark*: a counter that changes whenever a record at or below the
+ * promised horizon does. It shows whether the result of a comparison between replicas is still
+ * valid.
  */
 export class HorizonTable {
   readonly #states: HorizonState[];
@@ -44,9 +53,9 @@ export class HorizonTable {
   commits = 0;
 
   /**
-   * - `states`: by partition.
-   * - `firstMark`: drawn at random at every start, so that marks of different runs differ.
-   * - `reachMs`: no correct clock can have stamped anything later than this.
+   * - `states`: the initial horizons, by partition.
+   * - `firstMark`: random at every start, so that the marks of different runs differ.
+   * - `reachMs`: returns the latest wall time that any correct clock can have put in a version.
    */
   constructor(
     states: readonly HorizonState[] = [],
@@ -61,16 +70,19 @@ export class HorizonTable {
     return this.#states[partition] as HorizonState;
   }
 
-  /** Whether a horizon of the partition has been committed since there were `commits`. */
+  /**
+   * Returns whether the partition has committed a horizon since the counter had the value
+   * `commits`.
+   */
   isCommittedSince(partition: number, commits: number): boolean {
     return (this.#committedAt[partition] as number) > commits;
   }
 
   set(partition: number, state: HorizonState): void {
-    // A horizon that is committed but not promised would hide deletes, while older writes are
-    // still accepted.
+    // A horizon that was committed but not promised would hide deletes while older writes are still
+    // accepted.
     invariant(isInOrder(state), 'a tombstone GC horizon was to skip a step');
-    // Only a replica that is being rebuilt sets its horizons aside.
+    // Only a replica that is being rebuilt resets its horizons, to NO_HORIZONS.
     invariant(
       state === NO_HORIZONS || compareHorizons(state.committed, this.of(partition).committed) >= 0,
       'a committed tombstone GC horizon would go back',
@@ -86,12 +98,12 @@ export class HorizonTable {
     return this.#marks[partition] as number;
   }
 
-  /** A record at or below the promised horizon has changed, which voids earlier comparisons. */
+  /** Records a change at or below the promised horizon, which invalidates earlier comparisons. */
   disturb(partition: number): void {
     this.#marks[partition] = this.mark(partition) + 1;
   }
 
-  /** Why the rules of core/records/horizon.ts refuse the call; undefined if they do not. */
+  /** Returns a rejection if the partition's horizons forbid the write. */
   check(call: ApplyCall): ReplicaFailure | undefined {
     const state = this.of(partitionOf(call.keyHash));
     if (state === NO_HORIZONS) return undefined;
@@ -99,10 +111,10 @@ export class HorizonTable {
       return refusesCopy(state, call.record, call.horizon) ? COPY_BELOW_HORIZON : undefined;
     }
     if (!isAtOrBelow(call.record, state.promised)) return undefined;
-    // A plain write below the horizon came too late, and a retry does not help. A round may be
-    // repeated with a ballot above the horizon, so it is told the horizon. If the horizon is
-    // ahead of all correct clocks, a plain write was not late either, so it may be repeated as a
-    // round.
+    // A plain write below the horizon came too late, and retrying does not help. A Paxos round can
+    // be retried with a higher ballot, so its rejection includes the horizon. If the horizon is
+    // ahead of all correct clocks, a plain write was not really late, so it may be retried as a
+    // round too.
     const isForRounds = call.source === 'accept' || readWallMs(state.promised, 0) > this.reachMs();
     return isForRounds ? { ...WRITE_BELOW_HORIZON, promised: state.promised } : WRITE_BELOW_HORIZON;
   }
@@ -113,7 +125,7 @@ export class HorizonTable {
     return state !== NO_HORIZONS && isHidden(head, state.committed);
   }
 
-  /** The record of the call is about to be written. */
+  /** Call this when the call's record is about to be written, to keep the mark up to date. */
   taken(call: ApplyCall): void {
     const partition = partitionOf(call.keyHash);
     const state = this.of(partition);
@@ -140,7 +152,7 @@ function damaged(partition: number): KvError {
   return new KvError('STORE_FAILED', `the data folder is damaged: ${what}`);
 }
 
-/** The entry on disk for the horizons of a partition, with a checksum. */
+/** Encodes a partition's horizons, with a checksum, as they are stored on disk. */
 export function encodeHorizonEntry(partition: number, state: HorizonState): Uint8Array {
   const bytes = Buffer.allocUnsafe(HORIZON_STATE_BYTES);
   writeHorizons(state, bytes, 0);

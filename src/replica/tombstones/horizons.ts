@@ -1,3 +1,12 @@
+// The replica's side of tombstone garbage collection. A partition's *horizon* is the version up to
+// which all its replicas drop tombstones. A leader advances it with three RPCs
+// (core/records/horizon.ts has the protocol):
+//
+// 1. `promise`: reject new writes at or below it, and return a *mark* that counts later changes
+//    there.
+// 2. `seal`: the replicas were found equal. If the mark is unchanged, reject repair copies too.
+// 3. `commit`: all have sealed it, so drop the tombstones. `release` abandons the seal instead.
+
 import {
   commitHorizon,
   compareHorizons,
@@ -54,18 +63,17 @@ const DISTURBED = refused(
 );
 
 /**
- * The tombstone GC horizons of this replica. It carries out the steps of core/records/horizon.ts.
- * Each step is enforced at once, and on disk before it is answered. What a committed horizon hides
- * is then removed from the disk.
+ * Handles the horizon RPCs. Each step is enforced at once, and is on disk before its response is
+ * sent. The records that a committed horizon hides are then removed from the disk.
  */
 export class Horizons {
   readonly #table: HorizonTable;
   readonly #wall: CautiousClock;
   readonly hidden: HiddenRecords;
   readonly expired: ExpiredValues;
-  /** Horizons that are not enforced while the replica is being rebuilt. */
+  /** By partition, the horizons that are not enforced while the replica is being rebuilt. */
   readonly #aside: (HorizonState | undefined)[] = [];
-  /** What is on disk. The same object as in the table if nothing has to be written. */
+  /** The horizons on disk. Each is the same object as in the table if nothing has to be written. */
   readonly #stored: HorizonState[];
 
   constructor(private readonly options: HorizonsOptions) {
@@ -85,14 +93,15 @@ export class Horizons {
   }
 
   /**
-   * To send a copy, take the committed horizon first and then read the record. A record that was read
-   * later may be hidden by a later horizon, but not by this one.
+   * Returns the partition's horizons. To send a record to another replica, get the committed
+   * horizon first, and then read the record. A record that is read afterwards may be hidden by a
+   * later horizon, but not by this one.
    */
   of(partition: number): HorizonState {
     return this.#table.of(partition);
   }
 
-  /** The wall clock that horizons go by. */
+  /** The wall time that horizons are based on, which ignores recent forward jumps of the clock. */
   get wallMs(): number {
     return this.#wall.wallMs();
   }
@@ -110,10 +119,10 @@ export class Horizons {
     if (problem !== undefined) return problem;
     const { partition, horizon } = request;
     this.#table.set(partition, promiseHorizon(this.#table.of(partition), horizon));
-    // The mark is taken before the write, so that copies that arrive during it count as changes.
+    // Take the mark before the write, so that copies that arrive during the write count as changes.
     const mark = this.#mark(partition);
-    // Write even if nothing has changed: then all copies that the mark counts are on disk, and in
-    // the trees that will be compared.
+    // Write even if nothing has changed. This ensures that all copies that the mark counts are on
+    // disk, and in the Merkle trees that will be compared.
     const failure = await this.#write(partition);
     if (failure !== undefined) return failure;
     return { kind: 'reply', ...this.#table.of(partition), mark };
@@ -154,9 +163,9 @@ export class Horizons {
   }
 
   /**
-   * The replica has lost data. Below its horizons it no longer holds what others hold, so it
-   * accepts every copy until it {@link adopt}s horizons again. On disk its horizons stay as they
-   * are.
+   * Stops enforcing horizons after a data loss. The replica no longer has the same records below
+   * them as the others, so it must accept every copy until {@link adopt} is called. The horizons on
+   * disk are unchanged.
    */
   setAside(partitions = allPartitions()): void {
     for (const partition of partitionsIn(partitions)) {
@@ -169,8 +178,8 @@ export class Horizons {
 
   /**
    * Adopts the highest horizons of the replicas that rebuild this one, unless its own are higher.
-   * They are on disk when this resolves. By then it must hold the same records as they do at or
-   * below the committed horizon. Rejects with a KvError.
+   * They are on disk when this resolves. By then, this replica must hold the same records as the
+   * others at or below the committed horizon. Rejects with a KvError.
    */
   async adopt(partition: number, state: HorizonState): Promise<void> {
     const own = joinHorizons(this.#aside[partition] ?? NO_HORIZONS, this.#table.of(partition));
@@ -184,7 +193,10 @@ export class Horizons {
     this.hidden.drop(partition);
   }
 
-  /** Counts changes by copies and by repairs: both replace a record. */
+  /**
+   * Returns the partition's mark plus the number of repairs, because a repair also replaces a
+   * record.
+   */
   #mark(partition: number): number {
     return this.#table.mark(partition) + this.options.known.corrupt.repaired;
   }
@@ -195,7 +207,7 @@ export class Horizons {
     return (await this.#write(partition)) ?? DONE;
   }
 
-  /** Writes the horizons of the partition to disk as they are in memory then. */
+  /** Persists the partition's horizons as they are in memory when the batch is filled. */
   async #write(partition: number): Promise<ReplicaFailure | undefined> {
     let written: HorizonState | undefined;
     const fill = (batch: StoreBatch): void => {
@@ -213,8 +225,8 @@ export class Horizons {
   }
 
   /**
-   * A horizon near the clock, or ahead of it, would refuse correct writes. A node that asks for
-   * one has a wrong clock.
+   * Rejects a horizon that is near or ahead of the clock, because it would block valid writes. A
+   * node that requests such a horizon has a wrong clock.
    */
   #checkClock(horizon: Uint8Array): ReplicaFailure | undefined {
     const { horizonLagMs } = this.options;
@@ -224,7 +236,7 @@ export class Horizons {
     return refused('CLOCK_DRIFT', message);
   }
 
-  /** A horizon is sealed only if all records of the partition could be compared. */
+  /** A horizon may be sealed only if all records of the partition could be compared. */
   #checkReadable(partition: number): ReplicaFailure | undefined {
     const { trees, corrupt } = this.options.known;
     if (!trees.ready) return refused('UNAVAILABLE', 'the hash trees are being rebuilt');

@@ -9,7 +9,12 @@ import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { decodeRecord } from '../../core/records/record.js';
 import type { NodeCall, Welcome } from '../../io/messages/link.js';
 
-/** What a put of the access record would change, in words. Throws a KvError if it is refused. */
+/**
+ * Validates a put of the access record, the single stored record that holds custom roles and
+ * revocations. `GuardedBackend` calls this before it forwards such a put to the coordinator.
+ *
+ * Returns a description of each change, for the audit log. Throws a KvError if the put is rejected.
+ */
 export function checkAccessChange(
   { record, options }: Pick<NodeCall, 'record' | 'options'>,
   { wallMs, maxDriftMs }: Pick<Welcome, 'wallMs' | 'maxDriftMs'>,
@@ -36,8 +41,8 @@ export function checkAccessChange(
   const before = expect.kind === 'value' ? decodeAccessIfValid(expect.value) : undefined;
   const after = decodeAccess(fields.value);
   for (const [name, atMs] of after.revoked) {
-    // Until that time even new certificates of the name would be refused. A time that is stored
-    // already must pass, or it would block every other change.
+    // A revocation time in the future would reject even new certificates for that name until then.
+    // A time that is already stored is accepted, or it would block every other change.
     if (atMs - wallMs > maxDriftMs && atMs !== before?.revoked.get(name)) {
       const ahead = `is ${atMs - wallMs} ms ahead of the clock of the node`;
       throw invalidArgument(`revoked.${name}`, `${ahead}, the limit is ${maxDriftMs}`);

@@ -1,3 +1,6 @@
+// The authorization check that wraps every gRPC method of a node. It identifies the caller from the
+// connection, checks the permission that `method-rules.ts` requires, and then runs the handler.
+
 import type { EventEmitter } from 'node:events';
 import type { ServiceDefinition, StatusObject, UntypedServiceImplementation } from '@grpc/grpc-js';
 import type { Caller, CallerOf } from '../../core/access/caller.js';
@@ -14,36 +17,39 @@ import type { Right, Rights } from './method-rules.js';
 
 export interface GateOptions<Services> {
   readonly nodeId: string;
+  /** Looks up the caller by the remote address of its connection. */
   readonly callerOf: CallerOf;
+  /** Undefined on a node that has no TLS identity. */
   readonly access: AccessControl | undefined;
-  /** Makes the services for one connection. They must ask this guard about every key. */
+  /** Creates the services for one connection. They must check every key with the given guard. */
   readonly servicesFor: (guard: Guard) => Services;
   readonly clock: Clock;
 }
 
-/** What all kinds of gRPC handlers share. Only those with a single answer have a callback. */
+/** The signature that all gRPC handlers share. Only those with a single response get a callback. */
 type Handler = (
   call: EventEmitter & { getPeer(): string },
   callback?: (error: StatusObject | null, answer?: Buffer) => void,
 ) => void;
 
 interface Method<Services> {
-  /** As the audit log has it. */
+  /** The method's name in the audit log, such as `Kv.Get`. */
   readonly name: string;
   readonly right: Right;
   readonly responseStream: boolean;
   readonly handlerOf: (services: Services) => Handler;
 }
 
+/** The guard and the service instances of one caller. They are created on its first call. */
 interface Admitted<Services> {
   readonly guard: Guard;
   readonly services: Services;
 }
 
-/** Stands before each gRPC method: finds the caller, checks its right, and passes the call on. */
+/** Authorizes each gRPC call, and dispatches it to the service instances of its caller. */
 export class Gate<Services> {
   readonly #admitted = new WeakMap<Caller, Admitted<Services>>();
-  /** By path. */
+  /** The methods that `Cluster.Forward` may relay, by gRPC path. */
   readonly #forwardable = new Map<string, Method<Services>>();
 
   constructor(
@@ -51,7 +57,7 @@ export class Gate<Services> {
     private readonly forwarder: Forwarder,
   ) {}
 
-  /** The handlers to register for a service. */
+  /** Returns the handlers to register for a service, each wrapped in the authorization check. */
   before<Service extends ServiceDefinition>(
     service: Service,
     rights: Rights<Service>,
@@ -83,14 +89,17 @@ export class Gate<Services> {
     return gated;
   }
 
-  /** An unknown caller must not count as a client without TLS, which may use all methods. */
+  /**
+   * Throws if the connection is unknown. It must not be treated as a client without TLS, because
+   * such a client may call every method.
+   */
   #callerOf(from: string): Caller {
     const caller = this.options.callerOf(from);
     if (caller !== undefined) return caller;
     throw new KvError('UNAUTHENTICATED', 'the node does not know this connection');
   }
 
-  /** Throws unless the caller may use the method. */
+  /** Returns the caller's handler for the method. Throws if the caller may not call it. */
   #admit(caller: Caller, { name, right, handlerOf }: Method<Services>): Handler {
     let admitted = this.#admitted.get(caller);
     if (admitted === undefined) {
@@ -107,7 +116,11 @@ export class Gate<Services> {
     return new Guard(caller, this.options.access, this.options.clock);
   }
 
-  /** `Cluster.Forward`. The member that it names judges the call as if it had come directly. */
+  /**
+   * Handles `Cluster.Forward`, which wraps a call for a named member. If this node is that member,
+   * it authorizes and runs the call as if it had arrived directly. Otherwise it relays the call,
+   * unless another node has already relayed it.
+   */
   #forward(call: ForwardCall, sender: Caller): void {
     const request = decodeBody(() => v1.ForwardRequest.decode(call.request), 'ForwardRequest');
     const caller = request.caller ? this.#vouchedFor(request.caller, sender) : sender;
@@ -128,8 +141,9 @@ export class Gate<Services> {
   }
 
   /**
-   * The caller for whom `sender` forwards. Only a node's certificate is believed: it has all rights
-   * itself, so it gains none by naming another caller. The audit log names both.
+   * Returns the original caller of a call that `sender` has relayed. The claimed identity is
+   * trusted only if `sender` has a node certificate: a node already has all permissions, so it
+   * gains none by naming another caller. The audit log names both.
    */
   #vouchedFor(told: v1.IForwardedCaller, sender: Caller): Caller {
     const from = `${told.from?.slice(0, 64)} through ${sender.principal?.name ?? sender.from}`;

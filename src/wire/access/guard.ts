@@ -1,3 +1,7 @@
+// Role-based permission checks for one client connection: which methods it may call, which keys it
+// may read or write, and at what rate. Roles and revocations come from the access record, a single
+// stored record that every node reads. Denials are written to the audit log.
+
 import { ACCESS_KEY } from '../../core/access/access-record.js';
 import type { Caller } from '../../core/access/caller.js';
 import { ADMIN_GRANT, type Grant } from '../../core/access/grant.js';
@@ -11,31 +15,35 @@ import type { AuditLog } from '../../io/audit-log.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { Right } from './method-rules.js';
 
-/** What a node with an identity needs to authorize calls. */
+/** The state that a node with a TLS identity needs to authorize calls. */
 export interface AccessControl {
-  /** Undefined while the node does not know them. A new object after each change of the record. */
+  /**
+   * Returns the current roles, or undefined if the node has not read them yet. Each change of the
+   * access record yields a new object.
+   */
   readonly roles: () => Roles | undefined;
   readonly revocations: Revocations;
-  /** The members that are known to run a release without roles. */
+  /** Returns the members that are known to run a release that does not support roles. */
   readonly membersWithoutRoles: () => readonly string[];
   readonly audit: AuditLog;
-  /** Is told of each call that the rate limit of a role refuses. */
+  /** Called for each call that a role's rate limit rejects. */
   onLimited?(role: string): void;
 }
 
-/** Where a node accepts connections without TLS, they may use all methods and all keys of users. */
+/** The role of plaintext connections, if the node accepts them: all methods and all user keys. */
 const WITHOUT_TLS: Role = { grant: ADMIN_GRANT, rate: undefined };
 
 /**
- * Checks the calls of one connection, each by the rules of that moment. Every check returns why the
- * call is refused, or undefined. `call` names the call in the audit log.
+ * Checks each call of one connection against the rules that are current at that time. Every check
+ * returns the error that rejects the call, or undefined if it is allowed. The `call` parameter is
+ * the call's name in the audit log.
  */
 export class Guard {
-  /** The caller's role, and the rules in which it was looked up. */
+  /** The caller's cached role. It is looked up again when the roles differ from `#cachedRoles`. */
   #role: Role | undefined;
   #foundIn: Roles | undefined;
 
-  /** `access` is undefined on a node without an identity. */
+  /** `access` is undefined on a node without a TLS identity. */
   constructor(
     readonly caller: Caller,
     readonly access: AccessControl | undefined,
@@ -57,7 +65,7 @@ export class Guard {
     return undefined;
   }
 
-  /** A node must greet under the name in its certificate. */
+  /** Checks that the node id in a peer's handshake matches the name in its certificate. */
   checkNodeId(call: string, nodeId: string): KvError | undefined {
     const { principal } = this.caller;
     if (principal === undefined || principal.name === nodeId) return undefined;
@@ -72,11 +80,13 @@ export class Guard {
     if (!isReserved(key)) {
       return this.#forbid(call, `may not ${use} this key; ${allowedTo(use, grant)}`, key);
     }
+    // A role that may write all user keys (the empty prefix) may also write the reserved keys that
+    // `kvctl doctor --probe` uses.
     if (isProbe(key) && grant.rules.write.includes('')) return undefined;
     if (compareKeys(key, ACCESS_KEY) !== 0) {
       return this.#forbid(call, `may not ${use} this key, which belongs to the store itself`, key);
     }
-    // The record holds no secret, and a backup must include it without having the rights of admin.
+    // The access record holds no secrets, and backups must include it without admin permissions.
     const isAllowed = use === 'read' ? grant.mayScan(NO_BYTES, NO_BYTES) : grant.isAdmin;
     if (isAllowed && role !== WITHOUT_TLS) return undefined;
     const needs = use === 'read' ? 'admin or the right to read all keys' : 'admin';
@@ -95,12 +105,18 @@ export class Guard {
     );
   }
 
-  /** The caller's role, or why it has none. It is another object after the rules have changed. */
+  /**
+   * Returns the caller's role, or the error that explains why it has none. The role is a different
+   * object after the rules have changed.
+   */
   roleFor(call: string): Role | KvError {
     return this.#currentRole() ?? this.#whyNoRole(call);
   }
 
-  /** Counts one call, which has just passed a check, against the rate of the role. */
+  /**
+   * Counts one call against the role's rate limit. The call must just have passed another check,
+   * which refreshes the cached role.
+   */
   checkRate(): KvError | undefined {
     const rate = this.#role?.rate;
     if (rate === undefined || rate.take(this.clock.monotonicMs())) return undefined;
@@ -112,7 +128,7 @@ export class Guard {
     );
   }
 
-  /** Logs what the caller did as an operator. */
+  /** Writes an administrative action of the caller to the audit log. */
   recordAction(call: string, did: string): void {
     const { principal, from } = this.caller;
     const message = `${this.#who} ${did}`;
@@ -125,7 +141,7 @@ export class Guard {
     const roles = this.access?.roles();
     if (roles !== this.#foundIn) {
       this.#foundIn = roles;
-      // A revocation closes the connection, but calls that were already read may still come.
+      // A revocation closes the connection, but calls that were already read may still arrive.
       this.#role = this.#revocation === undefined ? roles?.get(principal.role) : undefined;
     }
     return this.#role;

@@ -21,8 +21,9 @@ import type { Guard } from './guard.js';
 import { decodeTransaction } from '../../core/transactions/transaction.js';
 
 /**
- * The coordinator as one caller may use it. The service Kv and its channel have no other way to the
- * data, so every request passes here, each item of a batch by itself.
+ * Wraps the coordinator with the permission checks for one caller. The `Kv` gRPC service and its
+ * channel have no other access to the data, so every request is checked here, including each item
+ * of a batch.
  */
 export class GuardedBackend implements KvBackend {
   constructor(
@@ -34,7 +35,8 @@ export class GuardedBackend implements KvBackend {
   execute(operation: KvOperation): void {
     const { guard } = this;
     const { kind, key } = operation;
-    // Asking for an outcome is a write: it keeps the request from taking effect later.
+    // Querying a request's outcome counts as a write, because it prevents the request from taking
+    // effect later.
     const refusal =
       (kind === 'commit'
         ? this.#checkCommit(operation)
@@ -54,12 +56,12 @@ export class GuardedBackend implements KvBackend {
     const { guard } = this;
     const refusal =
       guard.checkRange('scan', request.gte, request.lt) ??
-      // A place in the queue of a lock holds up others, so the right to read is not enough.
+      // Waiting in a lock's queue delays other clients, so it requires write permission.
       (request.kind === 'lock-wait' ? guard.checkKey('scan', request.gte, 'write') : undefined) ??
       guard.checkRate();
     if (refusal !== undefined) return failureOf(refusal);
     const page = await this.backend.page(request, deadlineMs, signal);
-    // The page of a watch may have waited for a long time, and the rules may have changed.
+    // A watch may have waited a long time for its page, so check again in case the rules changed.
     const since = guard.checkRange('scan', request.gte, request.lt);
     return since === undefined ? page : failureOf(since);
   }
@@ -69,8 +71,9 @@ export class GuardedBackend implements KvBackend {
   }
 
   /**
-   * Checks each range when it joins its watch group. A forbidden range is refused, and the others
-   * continue. The group is bound to the role that passed those checks, so it ends when the rules change.
+   * Polls a watch group, a set of watched ranges that share one long poll. Each range is checked
+   * when it joins the group. A forbidden range is rejected, and the others continue. The group is
+   * bound to the role that passed those checks, so it ends when the rules change.
    */
   async #poll(
     request: NodeGroupPoll,
@@ -96,9 +99,10 @@ export class GuardedBackend implements KvBackend {
     );
   }
 
-  /** One missing right refuses the whole transaction. */
+  /** Checks every key of a transaction. One missing permission rejects the whole transaction. */
   #checkCommit({ key: first, record }: KvOperation): KvError | undefined {
-    // What cannot be decoded needs the right to write, and is then refused by the coordinator.
+    // An undecodable transaction is checked as a write of its first key. The coordinator then
+    // rejects it.
     const parts = decodeTransaction(first, record)?.parts ?? [{ key: first, write: {} }];
     let refusal: KvError | undefined;
     for (const { key, write } of parts)
@@ -106,7 +110,10 @@ export class GuardedBackend implements KvBackend {
     return refusal;
   }
 
-  /** The change goes on if its caller cancels it, so that the audit log learns how it ended. */
+  /**
+   * Validates and executes a put of the access record, which holds roles and revocations. The put
+   * continues if its caller cancels it, so that the audit log records its result.
+   */
   #changeAccess(operation: KvOperation): void {
     const { guard } = this;
     let changes: readonly string[];

@@ -1,3 +1,6 @@
+// The permission that each gRPC method requires. `Gate` checks it before it runs the method's
+// handler.
+
 import type {
   ADMIN_SERVICE,
   CLUSTER_SERVICE,
@@ -5,20 +8,20 @@ import type {
   PEER_SERVICE,
 } from '../messages/services.js';
 
-/** What a caller needs to begin a gRPC method. */
+/** The permission that a caller needs to start a gRPC method. */
 export type Right =
   /** Any connection that the node has accepted. */
   | 'any'
-  /** As `any`, and the {@link Guard} then checks each key and range that the call names. */
+  /** Like `any`, but the {@link Guard} then checks each key and range in the call. */
   | 'keys'
-  /** The rights of `admin`. */
+  /** A role with admin permissions. */
   | 'admin'
-  /** As `admin`, and each call goes to the audit log. */
+  /** Like `admin`, and each call is also written to the audit log. */
   | 'audited'
-  /** The role `node`. */
+  /** The `node` role, which only the cluster's own nodes have. */
   | 'node';
 
-/** A right for each method of the service. So a method without one does not compile. */
+/** Maps every method of a service to its permission. Omitting a method is a compile error. */
 export type Rights<Service> = Readonly<Record<keyof Service, Right>>;
 
 export const KV_RIGHTS: Rights<typeof KV_SERVICE> = {
@@ -50,12 +53,12 @@ export const CLUSTER_RIGHTS: Rights<typeof CLUSTER_SERVICE> = {
   trace: 'admin',
   slow: 'admin',
   events: 'admin',
-  // The member that answers checks the right of the forwarded method.
+  // The member that executes the forwarded method checks that method's permission.
   forward: 'any',
 };
 
 export const ADMIN_RIGHTS: Rights<typeof ADMIN_SERVICE> = {
   getFaults: 'admin',
-  // The handler writes the audit event, with the faults in it.
+  // Not `audited`, because the handler writes its own audit event, which lists the faults.
   setFaults: 'admin',
 };

@@ -1,16 +1,25 @@
+// Packs a server's queued responses into frames. A frame is one message on a channel, the gRPC
+// stream that multiplexes many calls. `ServerChannel` calls this each time it flushes.
+
 import { FRAME_CUT_BYTES } from '../../core/limits.js';
 import { largeBytesOf, type FrameWriter, type OutgoingAnswer } from './frame-writer.js';
 import { MAX_BATCH_CALLS } from './batch-frame.js';
 
-/** An answer that waits to be sent. A number is the id of a call that succeeded without data. */
+/**
+ * A response that is queued for sending. A number is the id of a call that succeeded without data.
+ */
 export type WaitingAnswer = OutgoingAnswer | number;
 
-/** Bytes of an answer besides its data: tags, lengths and numbers. */
+/** The bytes of a response other than its data: tags, lengths and numbers. */
 const OVERHEAD_BYTES = 64;
-/** A rough size of receipts, which are rare. */
+/**
+ * An estimate of the size of a receipt (a report of how a request was executed). Receipts are rare.
+ */
 const RECEIPT_BYTES = 1_024;
 
-/** An upper bound of the answer's size in a frame. */
+/**
+ * Returns an upper bound on the response's encoded size. A character takes up to 3 bytes in UTF-8.
+ */
 export function answerBytes(answer: WaitingAnswer): number {
   if (typeof answer === 'number') return OVERHEAD_BYTES;
   return (
@@ -24,9 +33,11 @@ export function answerBytes(answer: WaitingAnswer): number {
 }
 
 /**
- * Writes answers into the frame, from `first` on, until it is full; at least one. Returns the index
- * of the first that is left. Successful calls with consecutive ids share one answer message, since
- * a group commit usually completes them together.
+ * Writes responses into the frame, starting at index `first`, until the frame is full. It always
+ * writes at least one, and returns the index of the first response that was not written.
+ *
+ * Successful calls with consecutive ids share one message, whose `more` field counts the additional
+ * ids. A group commit usually completes such calls together.
  */
 export function fillFrame(
   frame: FrameWriter,
@@ -51,7 +62,10 @@ export function fillFrame(
   return next;
 }
 
-/** About how much of its writer the frame that begins at `first` takes. Numbers take almost none. */
+/**
+ * Estimates the buffer size for the frame that starts at index `first`. Bare ids take almost no
+ * space, and large records are not copied into the buffer.
+ */
 function roomFor(answers: readonly WaitingAnswer[], first: number): number {
   let bytes = 0;
   let room = 0;

@@ -1,3 +1,8 @@
+// Encodes and decodes batched writes on a channel, the gRPC stream that multiplexes many calls.
+// Concurrent writes often differ only in key and record. So the first write's message carries the
+// common fields, and its body lists the keys and records of the others (the tail). Each write is
+// still a separate call with its own id, response and cancellation. The ids are consecutive.
+
 import { invalidArgument } from '../../core/errors.js';
 import type { KeyRecord } from '../../core/records/key-record.js';
 import { FrameReader } from './frame-reader.js';
@@ -6,29 +11,26 @@ import { v1 } from '../messages/messages.js';
 import type { OutgoingCall } from './outgoing-call.js';
 import { elementSize, putElement } from '../messages/protobuf-fields.js';
 
+/** The protobuf tag of `More.writes`: field 1, length-delimited. */
 const WRITES_TAG = 10;
-/** The maximum number of calls that one message stands for, also in an answer. */
+/** The maximum number of calls that one request or response message can represent. */
 export const MAX_BATCH_CALLS = 4_096;
 const MAX_ID = 0xffff_ffff;
 /**
- * All calls of a batch get the deadline of the first one. The deadline of another call may be later
- * by at most this time, and by at most this share of the time that is left.
+ * All calls in a batch get the deadline of the first. Another call can join only if its deadline is
+ * later by at most this time, and by at most the following fraction of the remaining time.
  */
 const MAX_SPREAD_MS = 10;
 const MAX_SPREAD_SHARE = 1 / 16;
 
 /**
- * The writes after the first one of a *batch frame*.
- *
- * Writes made together often differ only in key and record. So the first write's message holds all
- * that they share, and this adds the keys and records of the others. Each write is still a call
- * with its own id, answer and cancellation. The bytes equal those of the generated encoder of
- * `More`.
+ * The writes that follow the first one in a batch. Its encoding is identical to that of the
+ * protobuf message `More`.
  */
 export class RestOfBatch implements Body {
   readonly #writes: KeyRecord[] = [];
   length = 0;
-  /** An upper bound of the size that its calls would take in a frame. */
+  /** An upper bound on the size that these calls would have in a frame if they were not batched. */
   frameBytes = 0;
 
   get calls(): number {
@@ -51,8 +53,9 @@ export class RestOfBatch implements Body {
 }
 
 /**
- * The calls of `queue` that can share a message with the one at `first`, which has `leftMs` left.
- * They follow it directly, and take at most `roomBytes`. Undefined if there are none.
+ * Collects the calls that directly follow `queue[first]` and can share its message, up to a total
+ * of `maxBytes`. `remainingMs` is the time until the first call's deadline. Returns undefined if
+ * there are no such calls.
  */
 export function takeRest(
   queue: readonly OutgoingCall[],
@@ -78,8 +81,8 @@ export function takeRest(
 }
 
 /**
- * The keys and records after the first write, in turn, as views of the body. Throws
- * INVALID_ARGUMENT if the body is malformed.
+ * Decodes the tail of a batch as alternating keys and records, which are views into the body.
+ * Throws INVALID_ARGUMENT if the body is malformed.
  */
 export function decodeRest({ id, body }: v1.Call): readonly Uint8Array[] {
   let writes: readonly Uint8Array[];

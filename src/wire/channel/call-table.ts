@@ -4,7 +4,10 @@ import { CallsById } from './calls-by-id.js';
 import type { OutgoingCall } from './outgoing-call.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
-/** Limits of one channel. Calls beyond them are refused without being sent. */
+/**
+ * The most calls and bytes that one channel may have in flight. Further calls fail without being
+ * sent.
+ */
 export interface ChannelBounds {
   readonly calls: number;
   readonly bytes: number;
@@ -12,24 +15,33 @@ export interface ChannelBounds {
 
 export const DEFAULT_CHANNEL_BOUNDS: ChannelBounds = { calls: 16_384, bytes: 64 * 1024 * 1024 };
 
-/** Deadlines are checked at most this often, so a call may fail this long after its own. */
+/**
+ * The minimum interval between deadline checks, so a call may fail this long after its deadline.
+ */
 const SWEEP_EVERY_MS = 10;
 const MAX_ID = 0xffff_ffff;
 
 export interface CallTableOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
-  /** `host:port`, for messages. */
+  /** The server's `host:port`, for error messages. */
   readonly endpoint: string;
   readonly bounds: ChannelBounds;
 }
 
-/** The calls in flight on one channel: their ids, limits, deadlines and failures. */
+/**
+ * Tracks a client's calls in flight on one channel, the gRPC stream that multiplexes them. It
+ * assigns their ids, enforces the channel's limits, times them out and delivers their failures.
+ * Each `ChannelClient` has one.
+ */
 export class CallTable {
   readonly #calls = new CallsById<OutgoingCall>();
   #bytes = 0;
   #lastId = 0;
-  /** No call has an earlier deadline. A sweep is due then. */
+  /**
+   * No call has an earlier deadline than this. The next deadline check is scheduled for this time.
+   */
   #earliestDeadlineMs = Infinity;
   #cancelSweep: CancelTimer | undefined;
+  /** Failures to deliver in the next event loop turn. */
   readonly #late: (() => void)[] = [];
   #onIdle: (() => void) | undefined;
 
@@ -39,7 +51,10 @@ export class CallTable {
     return this.#calls.size;
   }
 
-  /** Accepts the call and gives it an id. False at a limit; the call then fails later. */
+  /**
+   * Adds the call and assigns its id. If a limit is reached, returns false and fails the call
+   * asynchronously.
+   */
   admit(call: OutgoingCall): boolean {
     const { bounds, endpoint } = this.options;
     const { size } = this.#calls;
@@ -66,12 +81,12 @@ export class CallTable {
     return this.#calls.get(id);
   }
 
-  /** The call that satisfies `matches`. Slow: searches all of them. */
+  /** Returns a call that satisfies `matches`. This is slow, because it scans all calls. */
   find(matches: (call: OutgoingCall) => boolean): OutgoingCall | undefined {
     return this.#calls.list().find(matches);
   }
 
-  /** Removes a call that is about to be answered. */
+  /** Removes a call without notifying it. The caller then delivers its response or failure. */
   forget(call: OutgoingCall): void {
     this.#calls.delete(call.id);
     this.#bytes -= call.frameBytes;
@@ -90,7 +105,10 @@ export class CallTable {
     this.#sweepAt(Infinity);
   }
 
-  /** Fails a call that is not in the table. Not at once: no call may fail before `send` returns. */
+  /**
+   * Fails a call that is not in the table. The failure is delivered in a later event loop turn,
+   * because no call may fail before `ChannelClient.send` returns.
+   */
   failLater(call: OutgoingCall, code: ErrorCode, message: string): void {
     const { written } = call;
     this.#late.push(() => call.failed(code, message, written));
@@ -115,7 +133,10 @@ export class CallTable {
     for (const fail of this.#late.splice(0)) fail();
   };
 
-  /** One timer serves all calls. It outlasts their answers, so that a call seldom costs a timer. */
+  /**
+   * Schedules the next deadline check. One timer serves all calls, and it keeps running when they
+   * complete, so that a call rarely needs to set a timer.
+   */
   #sweepAt(deadlineMs: number): void {
     this.#earliestDeadlineMs = deadlineMs;
     this.#cancelSweep?.();

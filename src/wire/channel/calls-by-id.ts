@@ -2,13 +2,14 @@ const FIRST_SLOTS = 64;
 const MAX_SLOTS = 65_536;
 
 /**
- * The calls in flight on one channel, by id. Ids are consecutive, so their lowest bits serve as an
- * index into an array. If that slot is taken, the call goes into a Map.
+ * A map from id to call, for the calls in flight on one channel (a gRPC stream that multiplexes
+ * calls). Ids are consecutive, so their lowest bits serve as an index into an array. If that slot
+ * is taken, the call goes into an overflow Map.
  *
  * A Map alone would waste memory. V8 reallocates a Map's table every few hundred insertions and
- * deletions, and an old Map gets its new tables in the old generation. The abandoned tables still
- * refer to finished calls. So nearly every call and its frame would survive until the next full
- * garbage collection.
+ * deletions, and a long-lived Map gets its new tables in the old generation. The abandoned tables
+ * still refer to finished calls. So nearly every call and its frame would survive until the next
+ * full garbage collection.
  */
 export class CallsById<Call extends { readonly id: number }> {
   #slots = emptySlots<Call>(FIRST_SLOTS);
@@ -49,7 +50,7 @@ export class CallsById<Call extends { readonly id: number }> {
     this.size = 0;
   }
 
-  /** All calls, roughly in the order in which they came. Slow: visits every slot. */
+  /** Returns all calls, roughly in insertion order. This is slow, because it visits every slot. */
   list(): Call[] {
     const calls: Call[] = [];
     for (let i = 1; i <= this.#slots.length; i++) {

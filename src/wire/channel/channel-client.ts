@@ -1,3 +1,8 @@
+// The client side of a channel: a long-lived gRPC stream to one node that multiplexes many calls
+// and batches them into messages called frames. The SDK uses it to call nodes, and nodes use it to
+// call each other. Each stream starts with a handshake: the client sends a hello, and the server
+// returns a welcome.
+
 import { KvError, refusesLink, type ErrorCode } from '../../core/errors.js';
 import { TRANSFER_GAP_MS } from '../../core/load/tuning.js';
 import { FRAME_CUT_BYTES, type Limits } from '../../core/limits.js';
@@ -23,53 +28,62 @@ import { MAX_BATCH_CALLS, takeRest } from './batch-frame.js';
 import { toKvError } from '../messages/status.js';
 
 /**
- * The timeout sent with a call is shorter than the caller's by up to this much. So the other side's
- * own timeout error, which says more, arrives in time.
+ * The timeout that is sent with a call is shorter than the caller's by up to this much, so that the
+ * server's own, more informative timeout error arrives in time.
  */
 const MAX_HEAD_START_MS = 20;
-/** No frame can answer more calls than this, because a channel never has as many in flight. */
+/**
+ * No valid frame responds to more calls than this, because a channel never has that many in flight.
+ */
 const MAX_ANSWERED_CALLS = 65_536;
-/** The queue is cleared of ended calls when they outnumber the open ones by this many. */
+/** The queue is compacted when its finished calls outnumber the calls in flight by this many. */
 const MAX_ENDED_QUEUED = 1_024;
 
 export interface ChannelClientOptions extends Omit<LinkLifeOptions, 'redials'> {
   /** The gRPC path of the channel. */
   readonly path: string;
   readonly hello: v1.Hello.$Properties;
-  /** Checks the other side's welcome. An error closes the channel as refused. */
+  /** Validates the server's welcome. Returning an error closes the channel as refused. */
   readonly checkPeer?: (welcome: Welcome) => KvError | undefined;
   readonly onState: (state: LinkState) => void;
   /**
-   * For channels between nodes: called with what a frame tells about its sender, before the frame's
-   * answers are delivered. For the first frame it is called before the channel opens.
-   * `incarnations` is undefined if nothing about them has changed.
+   * For channels between nodes: receives the sender's state from each frame, before the frame's
+   * responses are delivered. For the first frame, it is called before the channel opens.
+   *
+   * An incarnation is an id that a node changes when it loses writes. `incarnations` is undefined
+   * if they have not changed. `commitCounter` is the number of the sender's last group commit.
    */
   readonly onSender?: (incarnations: Incarnations | undefined, commitCounter: number) => void;
-  /** Whether to dial again after a refusal, for example by a node of another cluster. */
+  /** Whether to keep reconnecting to a node of another cluster or with an incompatible protocol. */
   readonly retryRefused: boolean;
   readonly limits: Limits;
   readonly bounds?: ChannelBounds;
 }
 
 /**
- * A long-lived stream to one node that carries many calls at once, over the connections of a `LinkLife`.
- * Each call is written at most once. If the stream breaks before the answer, the caller gets an
- * error. Only the caller knows whether the call may be repeated.
+ * Sends calls over a channel, while a `ConnectionManager` opens and replaces the connections. Each
+ * call is written at most once. If the stream breaks before the response arrives, the call fails,
+ * because only the caller knows whether it is safe to retry.
  */
 export class ChannelClient implements ClientStreamListener, LinkUser {
   readonly #calls: CallTable;
   readonly #life: LinkLife;
-  /** The stream in use. One that waits for its greeting is not. */
+  /** The active stream. A new stream becomes active when its handshake completes. */
   #stream: ClientStream | undefined;
   #state: LinkState | undefined;
   #closed = false;
 
-  /** When the latest greeting was sent. Its round trip measures the other side's clock. */
+  /**
+   * When the latest hello was sent. The handshake's round trip is used to estimate the server's
+   * clock.
+   */
   #greetedAtMs = 0;
-  /** When a frame that is still incomplete last moved, in either direction. */
+  /** When a partially transferred frame last made progress, in either direction. */
   #movedAtMs = -Infinity;
 
-  /** Calls that are not written yet. One that ends meanwhile stays in it with id 0. */
+  /**
+   * Calls that have not been written yet. A call that finishes while queued stays here with id 0.
+   */
   #queue: OutgoingCall[] = [];
   #cancelledIds: number[] = [];
   #flushing = false;
@@ -82,7 +96,7 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     this.#life.connect();
   }
 
-  /** Undefined until the first attempt to connect has ended. */
+  /** Undefined until the first connection attempt has finished. */
   get state(): LinkState | undefined {
     return this.#state;
   }
@@ -92,6 +106,9 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     return this.#state?.kind === 'open' && !this.#closed;
   }
 
+  /**
+   * Whether a frame is partially transferred and made progress recently, so the node is not silent.
+   */
   get isTransferring(): boolean {
     return (
       this.#movedAtMs > -Infinity &&
@@ -107,6 +124,7 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     return this.#life.resolvedAddress;
   }
 
+  /** Skips the reconnect backoff, because the node is known to be running again. */
   hurry(): void {
     this.#life.hurry();
   }
@@ -116,13 +134,13 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
   }
 
   /**
-   * Sends the call together with others of this turn of the event loop. If no call is in flight,
+   * Sends the call together with the others of this event loop turn. If no other call is in flight,
    * sends it at the end of the current callback.
    */
   send(call: OutgoingCall): void {
     if (!this.#admit(call)) return;
     this.#queue.push(call);
-    // If the other side reads nothing, timed-out calls pile up in the queue.
+    // If the server is not reading, timed-out calls accumulate in the queue.
     if (this.#queue.length > 2 * this.#calls.size + MAX_ENDED_QUEUED) {
       this.#queue = this.#queue.filter(({ id }) => id !== 0);
     }
@@ -130,14 +148,14 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
   }
 
   /**
-   * Accepts the call but does not send it, like a network that loses it: it fails at its deadline
-   * as sent. Also used to drop the answer to a call. For injected faults.
+   * For fault injection: tracks the call as sent but never writes it, so it fails at its deadline
+   * as if the network had lost it. Also used to drop the response to a call.
    */
   swallow(call: OutgoingCall): void {
     if (this.#admit(call)) call.written = true;
   }
 
-  /** Cancels an open call, and tells the other side. `failed` follows with CANCELLED. */
+  /** Cancels a call in flight and notifies the server. The call then fails with CANCELLED. */
   cancel(call: OutgoingCall): void {
     if (call.id === 0) return;
     if (call.written) {
@@ -147,14 +165,16 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     this.#calls.fail(call, 'CANCELLED', 'the caller cancelled it');
   }
 
-  /** The call in flight that satisfies `matches`. Slow: searches all of them. */
+  /**
+   * Returns a call in flight that satisfies `matches`. This is slow, because it scans all calls.
+   */
   find(matches: (call: OutgoingCall) => boolean): OutgoingCall | undefined {
     return this.#calls.find(matches);
   }
 
   /**
    * Waits up to `graceMs` for calls in flight, then closes. The remaining calls fail as if the
-   * stream had broken. A second call may shorten the wait.
+   * stream had broken. Calling this again can shorten the wait.
    */
   async close(graceMs: number): Promise<void> {
     this.#closed = true;
@@ -192,18 +212,19 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
   onFrame(frame: v1.AnswerFrame, from: ClientStream): void {
     if (!(from === this.#stream ? this.#readSender(frame, from) : this.#greet(frame, from))) return;
     const { answers } = frame;
-    // With an empty frame the other side says that it has received a part of one.
+    // The server sends an empty frame to report that it is still receiving a large frame.
     if (answers.length === 0 && !frame.welcome) this.onPart();
     else this.#movedAtMs = -Infinity;
     let answered = 0;
     for (let i = 0; i < answers.length; i++) {
       const answer = answers[i] as v1.Answer;
+      // A response also covers the `more` consecutive ids that follow its own.
       answered += 1 + answer.more;
       if (answer.more >= MAX_BATCH_CALLS || answered > MAX_ANSWERED_CALLS)
         return from.connection.end(`answered ${answered} calls in a frame`);
       for (let id = answer.id; id <= answer.id + answer.more; id++) {
         const call = this.#calls.get(id);
-        // Cancelled or timed out. Its caller has had an error.
+        // The call was cancelled or timed out, and its caller has already received an error.
         if (call === undefined) continue;
         this.#calls.forget(call);
         call.answered(answer);
@@ -216,7 +237,10 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     this.#scheduleFlush();
   }
 
-  /** Takes the first frame of a stream. False if the stream has ended because of it. */
+  /**
+   * Handles the first frame of a stream, which must hold the welcome. Returns false if the stream
+   * was closed as a result.
+   */
   #greet(frame: v1.AnswerFrame, stream: ClientStream): boolean {
     const { endpoint, checkPeer, clock } = this.options;
     const { connection } = stream;
@@ -235,7 +259,10 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     return true;
   }
 
-  /** Reads what the frame tells about its sender. False if the channel was closed because of it. */
+  /**
+   * Passes the sender's state to `onSenderState`. Returns false if the frame was malformed, which
+   * closes the channel.
+   */
   #readSender(frame: v1.AnswerFrame, from: ClientStream): boolean {
     const { onSender } = this.options;
     if (onSender === undefined) return true;
@@ -250,7 +277,10 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     return true;
   }
 
-  /** The other side is stopping. It still answers the calls that it has, then ends the stream. */
+  /**
+   * The server is shutting down. It responds to the calls that it has received, then ends the
+   * stream.
+   */
   #onClosing(): void {
     const message = `${this.options.endpoint} is stopping`;
     for (const call of this.#queue) {
@@ -278,12 +308,12 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
   #scheduleFlush(): void {
     if (this.#flushing || this.#stream === undefined || this.#stream.pushedBack) return;
     this.#flushing = true;
-    // Nagle's rule (RFC 896): wait for more calls only if an answer is outstanding anyway.
+    // As in Nagle's algorithm (RFC 896), wait for more calls only if another call is in flight.
     if (this.#calls.size <= 1) afterCallback(this.#flush);
     else this.options.timers.turn(this.#flush);
   }
 
-  /** Writes the queue in frames, until the stream pushes back. */
+  /** Writes the queued calls as frames, until the stream applies backpressure. */
   readonly #flush = (): void => {
     this.#flushing = false;
     const stream = this.#stream;
@@ -331,8 +361,8 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
 }
 
 /**
- * An estimate of the room that the frame from the call at `from` on takes in its writer. The records
- * of large calls take none.
+ * Estimates the buffer size for the frame that starts at `queue[from]`. Large calls are not
+ * counted, because their records are not copied into the buffer.
  */
 function roomFor(queue: readonly OutgoingCall[], from: number): number {
   let bytes = 0;

@@ -1,3 +1,7 @@
+// The server side of a channel: a long-lived gRPC stream that multiplexes many calls from an SDK or
+// another node, and batches them into messages called frames. This file handles framing,
+// backpressure and memory accounting. A `ChannelHost` executes the calls.
+
 import type { ServerDuplexStream } from '@grpc/grpc-js';
 import { ByteAccount, SMALL_BYTES, type ByteBudget, type Claim } from '../../core/byte-budget.js';
 import { NO_BYTES } from '../../core/bytes.js';
@@ -22,38 +26,59 @@ import { codeToWire, toKvError } from '../messages/status.js';
 import { toGrpcStatus } from '../server/grpc-status.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
-/** At any of these bounds the server stops reading the channel, until all are down to half. */
+/**
+ * At any of these limits the server stops reading the channel, until all values have fallen to
+ * half.
+ */
 const PAUSE_AT_CALLS = 8_192;
 const PAUSE_AT_BYTES = 32 * 1024 * 1024;
 const PAUSE_AT_UNWRITTEN_BYTES = 8 * 1024 * 1024;
-/** A frame that was read before a pause still starts its calls. Those beyond this are refused. */
+/**
+ * A frame that was read before a pause still starts its calls. Calls beyond this limit are
+ * rejected.
+ */
 const MAX_CALLS = 4 * PAUSE_AT_CALLS;
 
-/** Serves the calls of the SDK's channels, or those of other nodes. */
+/**
+ * Executes the calls that arrive on channels. There is one implementation for SDKs and one for
+ * peers.
+ */
 export interface ChannelHost {
   /** The id of this node. */
   readonly nodeId: string;
-  /** For channels between nodes: what frames tell about this node. */
+  /** For channels between nodes: the state of this node that response frames report. */
   readonly sender?: FrameSender;
-  /** Checks a greeting. Returns the welcome, or the error that ends the stream. */
+  /**
+   * Validates the client's handshake message. Returns the welcome, or the error that ends the
+   * stream.
+   */
   greet(hello: v1.Hello): v1.Welcome.$Properties | KvError;
   /**
-   * Starts a call. Exactly one `channel.answer` or `channel.succeeded` with its id must follow.
-   * Returns what can be cancelled, if anything. The bytes of the call are views of its frame: copy
-   * what is kept for long. The message object is reused after this returns.
+   * Starts a call. The host must then call exactly one of `channel.respond` and
+   * `channel.respondSuccess` with the call's id. Returns a handle if the call can be cancelled.
+   *
+   * The call's byte fields are views into its frame, so copy any that are retained. The message
+   * object is reused after this method returns.
    */
   start(call: v1.Call, channel: ServerChannel): CancellableCall | undefined;
 }
 
-/** What frames between nodes tell about their sender. */
+/** The state that a node reports in the response frames that it sends to other nodes. */
 export interface FrameSender {
-  /** Stays the same object until something in it changes. */
+  /**
+   * An incarnation is an id that a node changes when it loses writes. This object is replaced only
+   * when its contents change.
+   */
   readonly incarnations: Incarnations;
+  /** The number of the node's last group commit. */
   readonly commitCounter: number;
 }
 
 export interface CancellableCall {
-  /** Called when the caller no longer waits. An answer may still follow, and is ignored. */
+  /**
+   * Called when the caller has stopped waiting. A response may still follow, which the caller
+   * ignores.
+   */
   cancel(): void;
 }
 
@@ -66,54 +91,69 @@ export interface ChannelPorts extends Pick<SystemPorts, 'clock' | 'timers' | 'lo
 
 interface RunningCall {
   readonly id: number;
+  /** The size of the request's key, record and body. */
   readonly bytes: number;
-  /** When the timeout of the call began. */
+  /** When the call's timeout started to run. */
   sinceMs: number;
-  /** The message of a read, which may be started once more. See `#repeatsLater`. */
+  /** The request, if it is a read that may still be run a second time. See `#retryIfNoMemory`. */
   repeatable: v1.Call | undefined;
-  /** The bytes of work that the call holds in `#account`. */
+  /** The bytes that are charged to `#account` while the call executes. */
   workBytes: number;
+  /** Cancels the call's execution, or its wait for memory. */
   started: CancellableCall | undefined;
 }
 
 export type ChannelStream = ServerDuplexStream<Buffer, Buffer>;
 
 /**
- * The server's side of one channel: takes calls, and batches their answers into frames.
+ * Receives the calls of one channel, and batches their responses into frames.
  *
- * A call goes from `#onFrame` to `#start`, waits for memory if it must (`#beginLater`), and is
- * passed to the host (`#begin`). Its answer waits in `#answers` until the next `#flush`.
+ * A call passes from `#onFrame` to `#admit`, waits for memory if necessary
+ * (`#dispatchWhenMemoryFree`), and is handed to the host (`#dispatch`). Its response is queued
+ * until the next `#flush`.
  *
- * The node bounds the memory of all its connections together (`core/byte-budget.ts`). A call is
- * charged to `#incoming` until it begins, and to `#account` until its answer has left. Besides,
- * `#regulate` stops reading a channel that has too much unanswered or unwritten.
+ * All connections of a node share one memory budget (`core/byte-budget.ts`). A call is charged to
+ * `#incomingAccount` until it is dispatched, and then to `#account` until its response has been
+ * written. In addition, `#updateFlowControl` stops reading a channel that has too many calls in
+ * flight or too much unwritten data.
  */
 export class ServerChannel {
-  /** The node at the other end; empty for an SDK. */
+  /** The id of the node at the other end, or empty for an SDK. */
   peerNodeId = '';
   readonly #frames: FrameStream;
-  /** The incarnations that the other side was told last. */
+  /** The incarnations that were last sent to the client. */
   #toldIncarnations: Incarnations | undefined;
   #greeted = false;
-  /** Whether new calls are refused. The stream ends when the others are answered. */
+  /**
+   * Whether new calls are rejected. The stream ends once the calls in flight have their responses.
+   */
   #closing = false;
   #ended = false;
   readonly #running = new CallsById<RunningCall>();
   #runningBytes = 0;
   #answers: WaitingAnswer[] = [];
-  /** The incarnations in which `#answers` were given. */
+  /** This node's incarnations at the time when the queued responses were produced. */
   #answeredIn: Incarnations | undefined;
   #flushing = false;
   #unwrittenBytes = 0;
   #paused = false;
   readonly #account: ByteAccount;
-  /** Work must not wait for these bytes, because only work frees them. Hence a second account. */
+  /**
+   * Received bytes of calls that have not started. They need a separate account: only starting a
+   * call frees them, so a call must never wait for them.
+   */
   readonly #incoming: ByteAccount;
-  /** The bytes of a frame that has arrived only in part. */
+  /** The bytes received so far of an incomplete frame. */
   #partBytes = 0;
-  /** Large writes that wait for memory. The channel is not read meanwhile. */
+  /**
+   * The number of large writes that are waiting for memory. The channel is not read while there are
+   * any.
+   */
   #waitingWrites = 0;
-  /** The next flush gives both back to `#account`: the work of answered calls, and large answers. */
+  /**
+   * The bytes charged for completed calls and, below, for large queued responses. The next flush
+   * releases both from `#account`.
+   */
   #retiredBytes = 0;
   #answerBytes = 0;
   /** When the latest frame arrived. */
@@ -145,17 +185,19 @@ export class ServerChannel {
     return this.#running.size;
   }
 
-  /** How many of its calls have waited for memory. */
+  /** The number of this channel's calls that have had to wait for memory. */
   get waits(): number {
     return this.#account.waits;
   }
 
-  /** Answers a call that succeeded, without data. Such answers share one message. */
+  /** Responds to a call that succeeded without data. Such responses can share one message. */
   succeeded(id: number): void {
     if (this.#retire(id) !== undefined) this.#answers.push(id);
   }
 
-  /** Sends the answer with the others of this turn of the event loop, if anybody waits for it. */
+  /**
+   * Sends the response with the others of this event loop turn. Does nothing if the call has ended.
+   */
   answer(answer: OutgoingAnswer): void {
     const id = answer.id ?? 0;
     const bytes = answerBytes(answer);
@@ -168,32 +210,36 @@ export class ServerChannel {
   }
 
   /**
-   * The size of a read may show only in its answer. If there is no memory to keep that answer, it
-   * is dropped, and the read starts again when there is. Returns whether that is so.
+   * The size of a read may be known only once its response is ready. If there is no memory for that
+   * response, this discards it and runs the read again when memory is free. Returns whether it did
+   * so.
    */
   #repeatsLater(id: number, bytes: number): boolean {
     const running = this.#running.get(id);
     const call = running?.repeatable;
     if (!running || !call || running.workBytes > 0 || this.#account.canKeep(bytes)) return false;
     running.repeatable = undefined;
-    // The timeout of a watch does not include its wait for changes.
+    // A watch's timeout does not include the time that it has waited for changes.
     if (call.kind === v1.CallKind.CALL_CHANGES) running.sinceMs = this.ports.clock.monotonicMs();
     this.#beginLater(running, call, bytes);
     return true;
   }
 
-  /** Removes a call before its answer, and schedules a flush. Undefined if nobody waits for it. */
+  /**
+   * Removes a call whose response is about to be queued, and schedules a flush. Returns undefined
+   * if the call or the channel has already ended.
+   */
   #retire(id: number): RunningCall | undefined {
     const running = this.#ended ? undefined : this.#running.get(id);
     if (running === undefined) return undefined;
     const incarnations = this.host.sender?.incarnations;
-    // A frame names one incarnation for all its answers, so send those of an earlier one first.
+    // A frame states one incarnation for all its responses, so first send those of an earlier one.
     if (this.#answers.length > 0 && incarnations !== this.#answeredIn) this.#send();
     if (this.#answers.length === 0) this.#answeredIn = incarnations;
     this.#remove(running);
     if (!this.#flushing) {
       this.#flushing = true;
-      // If no other call runs, no other answer can join this frame, so it need not wait.
+      // If no other call is running, no other response can join this frame, so it need not wait.
       if (this.#running.size === 0) afterCallback(this.#flush);
       else this.ports.timers.turn(this.#flush);
     }
@@ -206,12 +252,12 @@ export class ServerChannel {
     this.#retiredBytes += running.workBytes;
   }
 
-  /** Logs a refusal of the other side, once. */
+  /** Logs that the client was refused. Repeats of the same refusal are not logged. */
   logRefusal(code: ErrorCode, message: string): void {
     this.ports.refusals.refused(code, this.stream.getPeer(), message);
   }
 
-  /** Drops the call without an answer, like a network that loses it. For injected faults. */
+  /** For fault injection: drops the call without a response, as if the network had lost it. */
   swallow(id: number): void {
     const running = this.#running.get(id);
     if (running === undefined) return;
@@ -219,11 +265,11 @@ export class ServerChannel {
     this.ports.timers.turn(this.#flush);
   }
 
-  /** Tells the client to send no more calls, answers those in flight, and ends the stream. */
+  /** Tells the client to send no more calls, responds to those in flight, and ends the stream. */
   drain(): void {
     if (this.#closing || this.#ended) return;
     if (this.#greeted) {
-      // Names no new incarnation: the batched answers belong to the earlier one.
+      // Send no new incarnation here, because the queued responses belong to the earlier one.
       const frame = this.#newFrame(undefined);
       frame.closing();
       this.#write(frame);
@@ -232,8 +278,9 @@ export class ServerChannel {
   }
 
   /**
-   * A sender cannot see whether a large frame is getting through. On a slow link it would take this
-   * node for silent, and send the frame again. So an empty frame tells it that parts arrive.
+   * A client cannot see whether a large frame is getting through. On a slow link it would consider
+   * this node silent, and send the frame again. So if a frame stays incomplete, the server sends an
+   * empty frame to report progress.
    */
   #onPart(bytes: number): void {
     this.#holdPart(bytes);
@@ -248,7 +295,10 @@ export class ServerChannel {
     });
   }
 
-  /** Frees the bytes before it charges them anew: only that tells the budget of the progress. */
+  /**
+   * Releases the old charge before adding the new one, because the budget counts only a release as
+   * progress when it chooses a connection to evict.
+   */
   #holdPart(bytes: number): void {
     this.#incoming.buffer(-this.#partBytes);
     this.#partBytes = bytes;
@@ -296,6 +346,10 @@ export class ServerChannel {
     return true;
   }
 
+  /**
+   * Starts a batch of writes. They share the fields of `call`, whose body lists the further keys
+   * and records.
+   */
   #startBatch(call: v1.Call): void {
     let rest: readonly Uint8Array[];
     try {
@@ -306,7 +360,7 @@ export class ServerChannel {
     call.body = NO_BYTES;
     this.#start(call);
     for (let i = 0; i < rest.length && !this.#ended; i += 2) {
-      // `start` keeps no reference to the message, so it is reused.
+      // `ChannelHost.start` keeps no reference to the message, so it can be reused.
       call.id += 1;
       call.key = rest[i] as Uint8Array;
       call.record = rest[i + 1] as Uint8Array;
@@ -351,11 +405,11 @@ export class ServerChannel {
       this.#account.take(workBytes);
     }
     const started = this.#startSafely(call);
-    // If the host has answered at once and the read must be repeated, `started` is already set.
+    // If the host responded synchronously and the read must be retried, `handle` is already set.
     running.started ??= started;
   }
 
-  /** Starts the call when the budget has room. The wait counts against its timeout. */
+  /** Dispatches the call when the memory budget allows it. The wait counts against its timeout. */
   #beginLater(running: RunningCall, call: v1.Call, workBytes: number): void {
     const refuse = (code: ErrorCode, why: string) => this.answer(this.#refusal(call.id, code, why));
     const writes = call.record.length > SMALL_BYTES ? 1 : 0;
@@ -408,13 +462,14 @@ export class ServerChannel {
     const [ofWork, ofAnswers] = [this.#retiredBytes, this.#answerBytes];
     this.#retiredBytes = this.#answerBytes = 0;
     this.#send();
-    // The frames are charged by now. Freeing bytes may start other calls, which may answer at once.
+    // Release only after the frames are charged. A release may start other calls, which may respond
+    // synchronously.
     this.#account.buffer(-ofAnswers);
     this.#account.take(-ofWork);
     this.#regulate();
   };
 
-  /** Sends the batched answers, in as many frames as they need. */
+  /** Sends the queued responses, in as many frames as they need. */
   #send(): void {
     const answers = this.#answers;
     if (answers.length === 0) return;
@@ -426,7 +481,10 @@ export class ServerChannel {
     }
   }
 
-  /** A frame that begins with what the other side must know before it reads the answers. */
+  /**
+   * Creates a frame. Between nodes, it starts with the sender state that the client needs to
+   * interpret the responses.
+   */
   #newFrame(incarnations: Incarnations | undefined): FrameWriter {
     const frame = new FrameWriter();
     if (this.host.sender === undefined) return frame;
@@ -444,13 +502,16 @@ export class ServerChannel {
     this.#account.buffer(size);
     this.#frames.write(frame, () => {
       this.#unwrittenBytes -= size;
-      // Freeing bytes may start calls that wait for memory. Their answers leave in a later flush.
+      // A release may start calls that are waiting for memory. Their responses go in a later flush.
       this.#account.buffer(-size);
       if (this.#paused) afterCallback(() => this.#regulate());
     });
   }
 
-  /** Pauses or resumes reading, by the bounds above. Ends a closing stream once all is answered. */
+  /**
+   * Pauses or resumes reading according to the `PAUSE_AT_*` limits. Ends a closing stream once all
+   * responses have been sent.
+   */
   #regulate(): void {
     if (this.#ended) return;
     const calls = this.#running.size;
@@ -491,14 +552,17 @@ export class ServerChannel {
     this.#refuse(invalidArgument(field, problem));
   }
 
-  /** Ends the connection of an evicted channel. A status would only wait behind its frames. */
+  /**
+   * Destroys the connection when the memory budget evicts this channel. A gRPC status would only
+   * wait behind the unsent frames.
+   */
   #cut(why: string): void {
     this.logRefusal('OVERLOADED', why);
     streamOf(this.stream).session?.destroy();
     this.#abandon();
   }
 
-  /** Cancels all calls: the client is gone. */
+  /** Ends the channel and cancels all its calls, because no response can reach the client. */
   #abandon(): void {
     if (this.#ended) return;
     this.#finish();

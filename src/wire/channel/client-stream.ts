@@ -9,25 +9,28 @@ import { FrameStream } from './frame-stream.js';
 import type { FrameWriter } from './frame-writer.js';
 
 /**
- * HTTP/2 buffers what it cannot write yet. Beyond this size the channel keeps calls itself, because
- * it can then still report them as not sent.
+ * HTTP/2 buffers whatever it cannot write yet. Above this size, the channel queues calls itself
+ * instead, because it can then still report them as not sent.
  */
 const MAX_UNWRITTEN_BYTES = 1024 * 1024;
 
 export interface ClientStreamListener {
   onFrame(frame: v1.AnswerFrame, from: ClientStream): void;
-  /** A part of a frame has come, and the rest has not. */
+  /** Called when part of a frame has arrived and the rest is still missing. */
   onPart(): void;
-  /** Called when the stream takes frames again after pushing back. */
+  /** Called when the stream accepts frames again after applying backpressure. */
   onWritable(): void;
 }
 
-/** One stream of frames over its own connection. The two end together. */
+/**
+ * The gRPC stream under a `ChannelClient`. It writes frames (batches of calls), decodes response
+ * frames and signals backpressure. It has a connection to itself, and the two end together.
+ */
 export class ClientStream {
   readonly #frames: FrameStream;
   #sentBytes = 0;
   #unwrittenBytes = 0;
-  /** Whether its buffer is full. Frames written now would only wait. */
+  /** Whether the write buffer is full, so that further frames would only wait in it. */
   pushedBack = false;
 
   constructor(

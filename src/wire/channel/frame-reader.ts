@@ -1,8 +1,9 @@
 import protobuf from '../messages/protobuf.js';
 
 /**
- * Reads messages without copying: their bytes are views of the frame. A frame has thousands of
- * them, and creating a view on the ArrayBuffer takes a quarter of the time of slicing a Buffer.
+ * A protobuf reader for frames, the messages that carry batches of calls or responses. It returns
+ * byte fields as views into the frame instead of copies. A frame can have thousands of them, and
+ * creating a view on the ArrayBuffer takes a quarter of the time of slicing a Buffer.
  */
 export class FrameReader extends protobuf.Reader {
   private readonly memory: ArrayBufferLike;

@@ -3,7 +3,7 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { readU32 } from '../../core/records/version.js';
 import { MESSAGE_PREFIX_BYTES, type FrameWriter } from './frame-writer.js';
 
-/** What the duplex calls of clients and servers share. */
+/** The methods that client and server duplex streams have in common. */
 interface GrpcCall {
   pause(): unknown;
   resume(): unknown;
@@ -13,25 +13,28 @@ interface GrpcCall {
 
 export interface FrameListener {
   onFrame(bytes: Uint8Array): void;
-  /** This many bytes of a frame have come, and the rest has not. */
+  /** Called when `bytes` of a frame have arrived and the rest is still missing. */
   onPart?(bytes: number): void;
-  /** A frame exceeds the limit. No further frame follows. */
+  /** Called when a frame exceeds the size limit. No further frames are delivered. */
   onTooLarge(problem: string): void;
 }
 
 /**
- * The frames of one gRPC call, in both directions.
+ * Reads and writes the frames (gRPC messages) of one call, on either the client or the server.
  *
- * grpc-js copies every message on both sides, and passes it through several promises and a second stream. So
- * frames bypass it, on the HTTP/2 stream below. The connection, its keepalive, the headers and the
- * status stay with grpc-js. Until {@link bypass} is called, it carries the frames too.
+ * grpc-js copies every message in both directions, and passes it through several promises and a
+ * second stream. So after {@link bypass} is called, frames are read from and written to the
+ * underlying HTTP/2 stream directly. On a server, grpc-js still handles the connection, its
+ * keepalive, the headers and the status.
  */
 export class FrameStream {
   #http2: Http2Stream | undefined;
-  /** The start of a message that is not complete yet. */
+  /** The chunks received so far of an incomplete message. */
   #parts: Uint8Array[] = [];
   #partsBytes = 0;
-  /** How many bytes must be there to go on: those of a prefix, or of a whole message. */
+  /**
+   * The number of bytes needed for the next step: first the gRPC prefix, then the whole message.
+   */
   #neededBytes = MESSAGE_PREFIX_BYTES;
 
   constructor(
@@ -42,7 +45,10 @@ export class FrameStream {
     call.on('data', (bytes: Buffer) => listener.onFrame(bytes));
   }
 
-  /** Does nothing without a stream, or if grpc-js has already read a part of it. */
+  /**
+   * Switches to the HTTP/2 stream. Does nothing if there is none, or if grpc-js has already read
+   * from it.
+   */
   bypass(http2: Http2Stream | undefined): void {
     if (http2 === undefined || http2.readableDidRead) return;
     this.#http2 = http2;
@@ -50,8 +56,8 @@ export class FrameStream {
   }
 
   /**
-   * Unless the call has ended, `onWritten` follows when the frame has left this process. It must not
-   * use the stream at once: Node.js may crash then (nodejs/node issue 49147).
+   * Unless the call has ended, `onWritten` is called when the frame has left this process. It must
+   * not use the stream synchronously, or Node.js may crash (nodejs/node issue 49147).
    */
   write(frame: FrameWriter, onWritten: () => void): void {
     const http2 = this.#http2;
@@ -68,7 +74,7 @@ export class FrameStream {
     }
   }
 
-  /** The frames of the current chunk, of 16 KiB at most, are still delivered. */
+  /** Stops reading. The frames in the current chunk, of at most 16 KiB, are still delivered. */
   pause(): void {
     (this.#http2 ?? this.call).pause();
   }
@@ -82,6 +88,7 @@ export class FrameStream {
     while (this.#partsBytes + rest.length >= this.#neededBytes) {
       const taken = this.#neededBytes - this.#partsBytes;
       if (this.#neededBytes === MESSAGE_PREFIX_BYTES) {
+        // The prefix is a compression flag byte followed by the message's length.
         const length = readU32(this.#joined(rest, taken), 1);
         if (length > this.maxBytes) return this.#refuse(length);
         this.#neededBytes += length;
@@ -99,14 +106,17 @@ export class FrameStream {
     this.listener.onPart?.(this.#partsBytes);
   };
 
-  /** The parts so far and the first `bytes` of `rest`. Without parts, nothing is copied. */
+  /**
+   * Returns the buffered chunks followed by the first `bytes` of `rest`. Copies only if chunks are
+   * buffered.
+   */
   #joined(rest: Uint8Array, bytes: number): Uint8Array {
     const last = bytes === rest.length ? rest : rest.subarray(0, bytes);
     return this.#partsBytes === 0 ? last : Buffer.concat([...this.#parts, last]);
   }
 
   #refuse(length: number): void {
-    // The stream goes on flowing, because unread data would block the connection.
+    // Keep reading and discard the data, because unread data would block the connection.
     this.#http2?.off('data', this.#onChunk).on('data', () => {});
     this.listener.onTooLarge(`a frame of ${length} bytes, the limit is ${this.maxBytes}`);
   }

@@ -1,3 +1,7 @@
+// A hand-written protobuf encoder for frames. A frame is one message on a channel (a gRPC stream
+// that multiplexes calls), and carries a batch of calls (`CallFrame`) or of responses
+// (`AnswerFrame`). See proto/quorate.proto for the fields. Its `fence` is the tombstone GC horizon.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { writeU32 } from '../../core/records/version.js';
 import type { RareOptions } from '../../io/messages/link.js';
@@ -14,58 +18,70 @@ import {
   putVarint,
 } from '../messages/protobuf-fields.js';
 
-/** A body that writes itself into the frame, so that a large one is not copied. */
+/** A message body that writes itself directly into the frame, which saves a copy of a large one. */
 export interface Body {
   readonly length: number;
-  /** Writes `length` bytes, from `at` on. */
+  /** Writes `length` bytes, starting at `offset`. */
   writeTo(out: Uint8Array, at: number): void;
 }
 
 /** A call to be written into a frame. */
 export interface OutgoingMessage extends Omit<v1.Call.$Properties, 'body' | keyof RareOptions> {
-  /** Present only if one of them is set. They are left to the generated encoder. */
+  /**
+   * Rarely used options, present only if one of them is set. The generated encoder encodes them.
+   */
   rare?: RareOptions | undefined;
   body?: Uint8Array | Body | null;
 }
 
-// The fields that `FrameWriter.call` deals with. Add a new one here once it is written there.
+// The fields that `FrameWriter.addCall` encodes. A field that is missing here causes a compile
+// error. List a new field only after `addCall` writes it.
 type Envelope = 'id' | 'kind' | 'timeoutMs' | 'traceparent' | '$unknowns';
 type Payload = 'key' | 'record' | 'version' | 'body' | 'expect';
 type ClientOption = 'consistency' | 'zone' | 'receipt' | 'fresh' | 'rare';
 type ReplicaOption = 'placementVersion' | 'fence' | 'above' | 'seenCommit';
 
-/** An answer to be written into a frame. Its data must not change until then. */
+/** A response to be written into a frame. Its data must not change until it has been written. */
 export interface OutgoingAnswer extends Omit<v1.Answer.$Properties, 'body'> {
   body?: Uint8Array | Body | null;
 }
 
-/** What gRPC puts before each message: a byte that says whether it is compressed, and its length. */
+/**
+ * The size of the prefix that gRPC puts before each message: a compression flag and a 4-byte
+ * length.
+ */
 export const MESSAGE_PREFIX_BYTES = 5;
-/** Enough for a few answers, or for the greeting of an SDK. */
+/** Enough for a few responses, or for an SDK's handshake. */
 const FIRST_ROOM_BYTES = 512;
 /**
- * A record of this size is not copied into its frame, but sent from where it lies. Large buffers
- * count against the limit of the heap, so each copy brings the next full garbage collection nearer.
+ * A record of at least this size is not copied into its frame, but is sent from its own buffer.
+ * Large buffers count against the heap limit, so each copy brings the next full garbage collection
+ * closer.
  */
 export const LARGE_RECORD_BYTES = 8 * 1024;
-/** A tag and a length. */
+/** The maximum size of a field's tag and length. */
 const PREFIX_BYTES = 6;
+/** The maximum size of the commit counter field: a tag and a 64-bit varint. */
 const COUNTER_BYTES = 11;
 
-// Field numbers and wire types of CallFrame and AnswerFrame; below, those of Call and Answer.
+// Protobuf tags of the frame's fields: field number × 8 + wire type. The numeric literals in
+// `addCall` and `addResponse` are the tags of the fields of `Call` and `Answer`.
 const CALLS_TAG = 18;
 const ANSWERS_TAG = 18;
 const COMMIT_COUNTER_TAG = 24;
-/** The field `fresh` of Call, encoded as true. Most puts have it. */
+/**
+ * The encoding of `Call.fresh = true`: no earlier attempt of the write can take effect. Most puts
+ * set it.
+ */
 const FRESH = Uint8Array.of(0x98, 1, 1);
 
 /**
- * Builds one frame, part by part. The result equals what the generated encoder gives for the whole
- * frame (test/unit/wire).
+ * Builds one frame incrementally. The result is identical to the generated encoder's output for the
+ * whole frame, which the tests in test/unit/wire verify.
  *
- * Calls and answers make up nearly all traffic, so they are encoded by hand. The generated encoder
- * takes about eight times as long: it learns the length of a message only after writing it, and
- * must then move the message to insert the length.
+ * Calls and responses make up nearly all traffic, so they are encoded by hand. The generated
+ * encoder takes about eight times as long: it learns the length of a message only after writing it,
+ * and must then move the message to insert the length.
  */
 export class FrameWriter {
   #bytes: Buffer;
@@ -74,7 +90,7 @@ export class FrameWriter {
   #large: { readonly at: number; readonly record: Uint8Array }[] | undefined;
   #largeBytes = 0;
 
-  /** `roomBytes` is the expected size of the frame, without its large records. */
+  /** `capacityBytes` is the expected size of the frame, excluding its large records. */
   constructor(roomBytes = FIRST_ROOM_BYTES) {
     this.#bytes = Buffer.allocUnsafe(MESSAGE_PREFIX_BYTES + roomBytes);
   }
@@ -87,7 +103,9 @@ export class FrameWriter {
     return this.#length - MESSAGE_PREFIX_BYTES + this.#largeBytes;
   }
 
-  /** Makes room for this many more bytes at once. Growing step by step would copy the frame often. */
+  /**
+   * Reserves space for this many more bytes. Growing step by step would copy the frame repeatedly.
+   */
   reserve(bytes: number): void {
     this.#roomFor(bytes);
   }
@@ -145,7 +163,7 @@ export class FrameWriter {
     out.set(rest, at);
     at += rest.length;
     if (call.seenCommit) {
-      // The tag of field 25 has two bytes.
+      // The tag of field 25 takes two bytes, 200 and 1. `putNumber` writes the second.
       out[at++] = 200;
       at = putNumber(out, at, 1, call.seenCommit);
     }
@@ -185,7 +203,7 @@ export class FrameWriter {
     at = putBytes(out, at, 42, answer.header);
     at = putBytes(out, at, 50, message);
     at = putBody(out, at, 58, answer.body);
-    // An empty message is written too: its presence has a meaning.
+    // An empty receipt is written too, because its presence is significant.
     if (receipt !== undefined) at = putElement(out, at, 66, receipt);
     at = putBytes(out, at, 74, answer.fence);
     at = putBytes(out, at, 82, answer.version);
@@ -194,28 +212,36 @@ export class FrameWriter {
     this.#length = putNumber(out, at, 112, answer.lockAgeMs);
   }
 
-  /** The number of the sender's last group commit. */
+  /** Adds the number of the sender's last group commit. */
   commitCounter(count: number): void {
     const out = this.#roomFor(COUNTER_BYTES);
     out[this.#length++] = COMMIT_COUNTER_TAG;
     this.#length = putVarint(out, this.#length, count);
   }
 
+  /**
+   * Adds the sender's incarnation (an id that changes when a node loses writes), and those that it
+   * knows of other nodes.
+   */
   incarnations({ incarnation, known }: Incarnations): void {
     const wire = { incarnation, known: known.map((one) => ({ ...one })) };
     this.#append(v1.AnswerFrame.encode(wire).finish());
   }
 
+  /** Tells the client that the server is shutting down. */
   closing(): void {
     this.#append(v1.AnswerFrame.encode({ closing: true }).finish());
   }
 
-  /** The finished frame. Nothing may be added afterwards. */
+  /** Returns the finished frame. Nothing may be added afterwards. */
   finish(): Buffer {
     return Buffer.concat(this.asMessage()).subarray(MESSAGE_PREFIX_BYTES);
   }
 
-  /** As {@link finish}, with the prefix of a gRPC message, and in pieces that are no copies. */
+  /**
+   * Like {@link finish}, but includes the gRPC message prefix, and returns chunks without copying
+   * them.
+   */
   asMessage(): Uint8Array[] {
     this.#bytes[0] = 0;
     writeU32(this.#bytes, 1, this.size);
@@ -245,7 +271,7 @@ export class FrameWriter {
     return this;
   }
 
-  /** The buffer, with room for this many bytes after `#length`. */
+  /** Returns the buffer, grown if necessary to hold this many bytes after `#length`. */
   #roomFor(bytes: number): Buffer {
     const needed = this.#length + bytes;
     if (needed > this.#bytes.length) {
@@ -257,7 +283,10 @@ export class FrameWriter {
   }
 }
 
-/** How many bytes of the record take no room in the writer: all of a large one, else none. */
+/**
+ * Returns how many bytes of the record are not copied into the writer: all of a large record,
+ * otherwise 0.
+ */
 export function largeBytesOf(record: Uint8Array | null | undefined): number {
   return record && record.length >= LARGE_RECORD_BYTES ? record.length : 0;
 }

@@ -4,11 +4,13 @@ import { Metadata, ServerInterceptingCall } from '@grpc/grpc-js';
 import { http2OfServer } from './http2-streams.js';
 
 /**
- * Throws if grpc-js no longer has the private fields that http2-streams.ts reads. It wraps a
- * stand-in stream in calls as a server would, and looks for the stream in them.
+ * A startup check that throws if grpc-js no longer has the private fields through which
+ * http2-streams.ts reaches a call's HTTP/2 stream. It wraps a dummy stream in call objects, as a
+ * server would, and verifies that the stream can be found in them.
  */
 export async function checkGrpcInternals(): Promise<void> {
-  // Imported here, so that a module that has moved fails this check and not the whole program.
+  // Import dynamically, so that a module that has moved fails this check rather than the whole
+  // program.
   const calls = await import('@grpc/grpc-js/build/src/server-call.js');
   const interceptors = await import('@grpc/grpc-js/build/src/server-interceptors.js');
   const stream = new PassThrough() as unknown as ServerHttp2Stream;

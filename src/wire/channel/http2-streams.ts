@@ -1,10 +1,11 @@
 import type { Http2Session, Http2Stream } from 'node:http2';
 import { MAX_WINDOW_BYTES, SERVER_WINDOW_BYTES } from '../client/grpc-options.js';
 
-// grpc-js keeps the HTTP/2 stream of a call in private fields. Only this file knows them. If a
-// release renames them, a node refuses to start (grpc-internals.ts).
+// Gives the server access to the HTTP/2 stream under a gRPC call, so that it can bypass grpc-js for
+// speed and adjust flow control. grpc-js keeps that stream in private fields, which only this file
+// uses. If a release renames them, a node refuses to start (grpc-internals.ts).
 
-/** What grpc-js gives to a handler. */
+/** The call object that grpc-js passes to a handler. */
 export type ServerCall = object;
 
 interface Intercepted {
@@ -17,7 +18,10 @@ export function streamOf(call: ServerCall): Http2Stream {
   return (call as Intercepted).call.nextCall.stream;
 }
 
-/** Undefined if the client compresses its messages: those are left to grpc-js. */
+/**
+ * Returns the call's HTTP/2 stream for direct use, or undefined if the client compresses its
+ * messages, which grpc-js must then decode.
+ */
 export function http2OfServer(call: ServerCall): Http2Stream | undefined {
   const below = (call as Partial<Intercepted>).call?.nextCall;
   return below?.incomingEncoding === 'identity' ? below.stream : undefined;
@@ -25,9 +29,12 @@ export function http2OfServer(call: ServerCall): Http2Stream | undefined {
 
 const widened = new WeakSet<Http2Session>();
 
-/** HTTP/2 begins with 64 KiB, so a sender would have to wait in the middle of each large frame. */
+/**
+ * Enlarges the flow-control windows of the call's connection, once. With HTTP/2's default of 64
+ * KiB, a sender would stall in the middle of each large message.
+ */
 export function widenReceiveWindow(call: ServerCall): void {
-  // In Bun, which runs test stores, a server stalls at 64 KiB once its window was widened.
+  // Test stores can run in Bun, where a server stalls at 64 KiB once its window has been enlarged.
   if ('bun' in process.versions) return;
   const { session } = streamOf(call);
   // The client may have disconnected already.

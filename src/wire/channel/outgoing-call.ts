@@ -3,20 +3,23 @@ import type { KeyRecord } from '../../core/records/key-record.js';
 import type { v1 } from '../messages/messages.js';
 import type { OutgoingMessage } from './frame-writer.js';
 
-/** Bytes of a call besides its data: tags, lengths, numbers and the trace parent. */
+/** The bytes of a call other than its data: tags, lengths, numbers and the trace parent. */
 const CALL_OVERHEAD_BYTES = 128;
 
 /**
- * One call over a channel. The subclass holds the request and receives the answer, so no closure is
- * needed. After `send`, exactly one of `answered` and `failed` is called, and never before `send`
- * returns.
+ * The base class of a call that a client sends over a channel, the gRPC stream that multiplexes
+ * calls and batches them into frames. A subclass holds the request and receives the response, so a
+ * call needs no closure.
+ *
+ * After `ChannelClient.send`, exactly one of `onResponse` and `onFailure` is called, and never
+ * before `send` returns.
  */
 export abstract class OutgoingCall {
   /** The channel's id for the call while it is in flight, otherwise 0. */
   id = 0;
-  /** Whether the call was written to the stream, so that the other side may have it. */
+  /** Whether the call was written to the stream, so that the server may have received it. */
   written = false;
-  /** An upper bound of its size in a frame. */
+  /** An upper bound on the call's size in a frame. */
   readonly frameBytes: number;
 
   constructor(
@@ -27,14 +30,25 @@ export abstract class OutgoingCall {
     this.frameBytes = payloadBytes + CALL_OVERHEAD_BYTES;
   }
 
-  /** Called at most once, when the call is written. Of a batch, only the first call is asked. */
+  /**
+   * Builds the call's message when it is written. It is called at most once, and in a batch of
+   * writes only for the first call.
+   */
   abstract message(id: number, timeoutMs: number): OutgoingMessage;
-  /** The key and record of `next`, if it is otherwise alike, and so can share this message. */
+  /**
+   * Returns the key and record of `next` if all its other fields match this call's, so that both
+   * can share one message. Otherwise returns undefined.
+   */
   batchedWith(_next: OutgoingCall): KeyRecord | undefined {
     return undefined;
   }
-  /** Takes the answer. Its bytes are views of the frame: copy what is kept for long. */
+  /**
+   * Receives the response. Its byte fields are views into the frame, so copy any that are retained.
+   */
   abstract answered(answer: v1.Answer): void;
-  /** Takes a failure. If `sent`, the other side may have the call, and may still carry it out. */
+  /**
+   * Receives a failure. If `sent` is true, the server may have received the call, and may still
+   * execute it.
+   */
   abstract failed(code: ErrorCode, message: string, sent: boolean): void;
 }

@@ -2,14 +2,17 @@ import type { Log } from '../../io/ports/log.js';
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
 
 /**
- * A refused client tries again every few seconds. Its refusal is forgotten after one to two of
- * these intervals without an attempt, and is then logged again.
+ * A refused client retries every few seconds. If it makes no attempt for one to two of these
+ * intervals, its refusal is forgotten, and the next one is logged again.
  */
 const FORGET_MS = 60_000;
-/** The number of refusals that are remembered. Others are logged each time. */
+/** The number of refusals that are remembered per interval. Any others are logged every time. */
 const MOST_KNOWN = 256;
 
-/** Logs each refused client once, not every attempt. */
+/**
+ * Logs that the server has refused a client's channel: once per host and reason, not for every
+ * retry.
+ */
 export class RefusalLog {
   readonly stop: CancelTimer;
   readonly #log: Log;
@@ -24,7 +27,7 @@ export class RefusalLog {
     });
   }
 
-  /** `from` is the other side's address. Its port differs each time. */
+  /** `from` is the client's address. Its port is ignored, because it differs for each attempt. */
   refused(code: string, from: string, message: string): void {
     const what = `${from.replace(/:\d+$/, '')} ${message}`;
     const isKnown = this.#recent.has(what) || this.#earlier.has(what);

@@ -1,20 +1,27 @@
+// Message size, flow-control and keepalive settings for gRPC clients and servers. A channel is the
+// long-lived stream on which a client multiplexes its calls.
+
 import type { ChannelOptions } from '@grpc/grpc-js';
 import type { Limits } from '../../core/limits.js';
 
-/** Room in a message for everything besides its records. */
+/** The allowance in a message for everything other than its records. */
 const MESSAGE_SLACK_BYTES = 64 * 1024;
-/** The most that may be sent before the receiver has read any of it. TCP's buffers hold no more. */
+/** The largest HTTP/2 flow-control window that is used. TCP's buffers hold no more than this. */
 export const MAX_WINDOW_BYTES = 8 * 1024 * 1024;
-/** The window of each channel to a node. It is smaller, because a node may pause its reading. */
+/** A node's receive window for each channel. It is smaller, because a node may pause reading. */
 export const SERVER_WINDOW_BYTES = 1024 * 1024;
 
-/** A client that hangs without closing its connection is noticed after at most the sum of the two. */
+/**
+ * A client that hangs without closing its connection is detected within the sum of these two times.
+ */
 const KEEPALIVE_EVERY_MS = 5_000;
 const KEEPALIVE_TIMEOUT_MS = 4_000;
 
-/** What HTTP/2 may use for one connection: several windows of frames in both directions. */
+/**
+ * The memory that HTTP/2 may use for one connection: several windows of data in both directions.
+ */
 const SESSION_MEMORY_MB = 64;
-/** Our clients open one channel and a few unary calls on a connection. */
+/** Quorate's own clients open one channel and a few unary calls per connection. */
 const MAX_CONCURRENT_STREAMS = 1_024;
 
 export function maxMessageBytes(limits: Limits): number {
@@ -22,8 +29,9 @@ export function maxMessageBytes(limits: Limits): number {
 }
 
 /**
- * Sets no maximum connection age, because it would cut channels in use. Leaves channelz on, because
- * forceShutdown of grpc-js finds only connections that channelz counts.
+ * Returns the grpc-js server options. No maximum connection age is set, because it would close
+ * channels that are in use. Channelz stays enabled, because `forceShutdown` in grpc-js finds only
+ * the connections that channelz tracks.
  */
 export function serverOptions(limits: Limits): ChannelOptions {
   const bytes = maxMessageBytes(limits);

@@ -1,3 +1,6 @@
+// The transport under `UnaryClient`, the client that operator tools such as `kvctl` use. It makes
+// unary and server-streaming gRPC calls to one node, directly over HTTP/2.
+
 import { constants, type ClientHttp2Stream, type OutgoingHttpHeaders } from 'node:http2';
 import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
@@ -23,7 +26,7 @@ type HealthAnswer = 'SERVING' | 'NOT_SERVING' | 'UNKNOWN';
 /** The header `grpc-timeout` has at most eight digits. */
 const MAX_SENT_TIMEOUT_MS = 99_999_999;
 
-/** What a client needs of a method. */
+/** The parts of a gRPC method definition that a client needs. */
 export interface Method extends Pick<Rpc, 'path'> {
   readonly request: Pick<Rpc['request'], 'encode'>;
   readonly response: Pick<Rpc['response'], 'decode'>;
@@ -32,27 +35,30 @@ export interface Method extends Pick<Rpc, 'path'> {
 interface Request {
   readonly path: string;
   readonly bytes: Uint8Array;
-  /** Assumed for a failure if the node did not report one. */
+  /**
+   * The outcome to report for a failure if the node did not state one: `none` if the call cannot
+   * have changed anything, otherwise `unknown`.
+   */
   readonly outcome: Outcome;
-  /** Whether many messages answer the request. The timeout then applies to each. */
+  /** Whether the response is a stream of messages. The timeout then applies to each message. */
   readonly isStream: boolean;
-  /** In place of the timeout and trace context of the {@link UnaryCaller}. */
+  /** This field and the next override the timeout and trace context of the {@link UnaryCaller}. */
   readonly timeoutMs?: number;
   readonly traceparent?: string | undefined;
   readonly signal?: AbortSignal;
-  /** If this throws, the call is cancelled and the error passed on. */
+  /** If this throws, the call is cancelled and rejects with that error. */
   onMessage(bytes: Uint8Array): void;
 }
 
 interface RunningCall {
   readonly outcome: Outcome;
-  /** Does nothing if the call has been sent. */
+  /** Does nothing if the call has already been sent. */
   send(connection: NodeConnection): void;
-  /** Does nothing if the call is in flight on a connection that lives. */
+  /** Fails the call, unless it is in flight on a connection that is still open. */
   lose(why: KvError): void;
 }
 
-/** Makes the calls to one node. It connects when a call needs that, and keeps no idle process alive. */
+/** Makes calls to one node. It connects on demand, and does not keep an idle process alive. */
 export class UnaryCaller implements LinkUser {
   readonly #life: LinkLife;
   readonly #calls = new Set<RunningCall>();
@@ -62,7 +68,7 @@ export class UnaryCaller implements LinkUser {
     readonly target: Omit<LinkLifeOptions, 'redials'>,
     private readonly timeoutMs: number,
     private readonly traceparent?: string,
-    /** The member to which the node forwards all calls. */
+    /** If set, the node forwards every call to the member with this id. */
     private readonly member?: string,
   ) {
     this.#life = new LinkLife({ ...target, redials: 'on-demand', patienceMs: timeoutMs }, this);
@@ -77,7 +83,7 @@ export class UnaryCaller implements LinkUser {
   }
 
   onConnected(connection: NodeConnection): void {
-    // The timers of the calls hold the process.
+    // While calls are in flight, their timers keep the process alive.
     connection.session.unref();
     if (this.#life.accept(connection, 0)) for (const one of this.#calls) one.send(connection);
   }
@@ -92,7 +98,7 @@ export class UnaryCaller implements LinkUser {
     this.onDown(this.#closed);
   }
 
-  /** Resolves when the call has ended without error. */
+  /** Makes one call, and resolves when it has ended without an error. */
   run(request: Request): Promise<void> {
     const { endpoint: node, clock, timers } = this.target;
     const {
@@ -147,7 +153,8 @@ export class UnaryCaller implements LinkUser {
         },
         lose: (why) => {
           if (sentOn !== undefined && sentOn.failure === undefined) return;
-          // A node that refuses the connection has seen no call.
+          // A node that refuses the connection has received no call, so the outcome is not in
+          // doubt.
           if (why.code === 'UNAUTHENTICATED' || why.code === 'OVERLOADED') end(why);
           else fail(why.code, why.message, why.socketError);
         },
@@ -160,7 +167,10 @@ export class UnaryCaller implements LinkUser {
     });
   }
 
-  /** `Forward` answers with a stream. With one message, that is a unary answer on the wire. */
+  /**
+   * Wraps the request in `Cluster.Forward` if it is for another member. `Forward` responds with a
+   * stream, but on the wire a stream of one message is the same as a unary response.
+   */
   #routed({ path, bytes }: Request): Pick<Request, 'path' | 'bytes'> {
     if (this.member === undefined) return { path, bytes };
     const forward = v1.ForwardRequest.encode({ node: this.member, method: path, request: bytes });
@@ -185,7 +195,7 @@ function asMessage(bytes: Uint8Array): Buffer {
   return Buffer.concat([prefix, bytes]);
 }
 
-/** `outcome` is assumed for a failure if the node did not report one. */
+/** Makes a unary call. `outcome` is reported for a failure if the node did not state one. */
 export async function call<M extends Method>(
   caller: UnaryCaller,
   method: M,
@@ -199,7 +209,10 @@ export async function call<M extends Method>(
   return decodeAnswer(caller, method, answer, outcome) as Decoded<M['response']>;
 }
 
-/** Resolves when the stream has ended. If `onMessage` throws, the stream is cancelled. */
+/**
+ * Makes a server-streaming call, and resolves when the stream has ended. If `onMessage` throws, the
+ * stream is cancelled.
+ */
 export function eachMessage<M extends Method>(
   caller: UnaryCaller,
   method: M,
@@ -233,7 +246,10 @@ function decodeAnswer(
 
 const HEALTH_ANSWERS: readonly HealthAnswer[] = ['UNKNOWN', 'SERVING', 'NOT_SERVING'];
 
-/** The two messages of the health check have one field each, so they are encoded by hand. */
+/**
+ * The standard gRPC health check. Its two messages have one field each, so they are encoded by
+ * hand: tag 10 is the service name, and tag 8 is the status.
+ */
 export const HEALTH_CHECK = {
   path: '/grpc.health.v1.Health/Check',
   request: { encode: (name: HealthService) => protobuf.Writer.create().uint32(10).string(name) },

@@ -53,7 +53,10 @@ import type { GivenUpRecord } from '../../io/observations.js';
 import { plainMessage } from '../messages/plain-message.js';
 import { call, UnaryCaller, eachMessage, HEALTH_CHECK, type Method } from './unary-calls.js';
 
-/** The unary gRPC services of one node, for tools and tests. Every method rejects with KvError. */
+/**
+ * A client for the unary and server-streaming gRPC methods of one node, used by `kvctl` and tests.
+ * (The SDK multiplexes its calls over one stream instead.) Every method rejects with a KvError.
+ */
 export type UnaryClient = ReturnType<typeof openUnaryClient>;
 
 export interface VerifyWatch {
@@ -69,18 +72,18 @@ export interface RepairWatch {
 }
 
 export interface UnaryClientOptions extends Partial<Pick<SystemPorts, 'clock' | 'timers'>> {
-  /** How long a call may take, or each answer of a call that has a stream of them. */
+  /** The timeout of a unary call, or of each message of a streaming response. */
   readonly timeoutMs: number;
-  /** Without an identity, the connection has no TLS. */
+  /** The client's key and certificate. Without them, the connection does not use TLS. */
   readonly identity?: IdentitySource | undefined;
   /** A W3C trace context, sent with each unary call. */
   readonly traceparent?: string;
 }
 
 /**
- * Returns at once. The first call connects. With the endpoint `HOST:PORT/ID`, the node at that
- * address forwards each call to the member ID; if either is older than 0.4.0, calls fail with
- * INCOMPATIBLE.
+ * Creates a client, which connects on its first call. If the endpoint has the form `HOST:PORT/ID`,
+ * the node at that address forwards each call to the member ID. If either node is older than 0.4.0,
+ * such calls fail with INCOMPATIBLE.
  */
 export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const { timeoutMs, identity, traceparent, clock, timers } = { ...systemPorts, ...options };
@@ -105,14 +108,15 @@ function inspectionCalls(caller: UnaryCaller, timeoutMs: number) {
     describe: async (): Promise<Welcome> => welcomeFromWire(await call(caller, describe, {})),
     status: async (asked: StatusAsked = {}) => statusFromWire(await call(caller, status, asked)),
     /**
-     * If the node waited for a silent replica until the deadline, its answer could come too late. So
-     * it waits for four fifths of the timeout, or for `mostWaitMs` if that is less.
+     * Reports the state of a key on all its replicas. The node waits for them for four fifths of
+     * the timeout, or for `maxWaitMs` if that is less, so that an unresponsive replica cannot make
+     * the response miss the deadline.
      */
     explain(key: Uint8Array, mostWaitMs = Infinity): Promise<ExplainReport> {
       const waitMs = Math.ceil(Math.min(mostWaitMs, 0.8 * timeoutMs));
       return plain(call(caller, explain, { key, waitMs }));
     },
-    /** What this node knows of the key, without asking others. */
+    /** Reports this node's own state of the key, without querying other nodes. */
     async explainLocal(key: Uint8Array): Promise<LocalKeyReport> {
       const { local } = await call(caller, explain, { key, local: true });
       return plainMessage(local ?? new v1.LocalKey()) as LocalKeyReport;
@@ -128,7 +132,9 @@ function maintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs: numb
   const each = <M extends Method>(rpc: M, fields: Fields<M['request']>, on: (_: never) => void) =>
     eachMessage(caller, rpc, fields, (message) => on(plainMessage(message) as never));
   return {
-    /** Compares all replicas of all keys. May take any time, as long as the node reports progress. */
+    /**
+     * Compares all replicas of all keys. It does not time out as long as the node reports progress.
+     */
     async verify({ limit = 0, ...watch }: VerifyWatch): Promise<VerifySummaryReport> {
       let found: VerifySummaryReport | undefined;
       await each(verify, { limit, timeoutMs: Math.ceil(timeoutMs) }, (event: VerifyEvent) => {
@@ -139,26 +145,26 @@ function maintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs: numb
       if (found !== undefined) return found;
       throw new KvError('INCOMPATIBLE', `${endpoint} ended without a summary`, { node: endpoint });
     },
-    /** Has the node read all its records twice. The last report is the result. */
+    /** Makes the node read all its records twice. The last report is the result. */
     checkDisk: (onReport: (report: DiskCheckReport) => void) => each(checkDisk, {}, onReport),
     /**
-     * Compares this node's data with that of every other node, and repairs both. May take any time,
-     * as long as the node reports progress.
+     * Compares this node's data with that of every other node, and repairs both sides. It does not
+     * time out as long as the node reports progress.
      */
     repair: ({ onProgress, onPeer }: RepairWatch) =>
       each(repair, {}, ({ progress, peer }: RepairEvent) => {
         if (progress) onProgress(progress);
         if (peer) onPeer(peer);
       }),
-    /** Has the node give up its damaged records. */
+    /** Makes the node abandon its damaged records, and reports each one. */
     acceptLoss: (onGivenUp: (record: GivenUpRecord) => void) =>
       each(repair, { acceptLoss: true }, ({ givenUp }: RepairEvent) => {
         if (givenUp) onGivenUp(givenUp);
       }),
-    /** Ends an upgrade. Resolves with the features that were not final before. */
+    /** Finalizes an upgrade. Resolves with the features that this call has finalized. */
     finalize: async (dead: readonly string[]): Promise<readonly string[]> =>
       (await call(caller, finalize, { dead }, 'unknown')).finalized,
-    /** Begins a member change, or joins it. `dryRun` only checks it. */
+    /** Starts a membership change, or joins it if it is in progress. `dryRun` only validates it. */
     async changeMembers(change: MemberChange, dryRun = false): Promise<ChangeBegun> {
       const fields = { ...change, ...('by' in change && { nodes: [change.by] }), dryRun };
       const { planned, ...begun } = await plain<ChangeBegun>(
@@ -167,17 +173,23 @@ function maintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs: numb
       if (planned === undefined) return begun;
       return { ...begun, planned: { ...planned, members: membersFromWire(planned.members) } };
     },
-    /** Reports until no change is in progress, or only `once`. */
+    /**
+     * Reports progress until no membership change is in progress, or a single time if `once` is
+     * set.
+     */
     followChange: (onProgress: (progress: ChangeProgress) => void, once = false) =>
       each(followChange, { once }, onProgress),
     /** Sets the stop intent in the node's status, and resolves with the previous one. */
     announceStop: async (intent: StopIntent) =>
       (await call(caller, CLUSTER_SERVICE.announceStop, { intent })).previous as StopIntent,
-    /** Tells the node that another member was given its turn to stop. */
+    /** Notifies the node that another member has been allowed to stop. */
     announcePeerStop: async (peer: string) =>
       void (await call(caller, CLUSTER_SERVICE.announceStop, { intent: PEER_STOPPING, peer })),
     getFaults: () => plain<FaultSettings>(call(caller, ADMIN_SERVICE.getFaults, {})),
-    /** Replaces all injected faults, and resolves with them. REFUSED unless the node allows it. */
+    /**
+     * Replaces all injected faults, and resolves with the new ones. Fails with REFUSED unless the
+     * node allows fault injection.
+     */
     setFaults: (faults: FaultSettings) =>
       plain<FaultSettings>(call(caller, ADMIN_SERVICE.setFaults, faults, 'unknown')),
   };
@@ -192,7 +204,7 @@ function keyCalls(caller: UnaryCaller) {
       call(caller, put, { ...optionsToWire(write), key, value }, 'unknown').then(writtenOf),
     delete: (key: Uint8Array, write: UnaryWriteOptions = {}) =>
       call(caller, remove, { ...optionsToWire(write), key }, 'unknown').then(writtenOf),
-    /** What became of a LINEARIZABLE write. */
+    /** Returns the outcome of an earlier LINEARIZABLE write. */
     outcome: (key: Uint8Array, id: Version) =>
       call(caller, outcome, { key, requestId: versionToWire(id) }, 'unknown').then(outcomeOf),
     async batch(items: readonly UnaryBatchItem[], at: UnaryLevel = {}) {
@@ -204,6 +216,7 @@ function keyCalls(caller: UnaryCaller) {
   };
 }
 
+/** Awaits a decoded protobuf message, and converts it to a plain object. */
 async function plain<T>(answer: Promise<object>): Promise<T> {
   return plainMessage(await answer) as T;
 }

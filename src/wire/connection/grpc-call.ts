@@ -1,3 +1,7 @@
+// The client side of one gRPC call, implemented directly on `node:http2`. It sends the request
+// headers, and converts the way the stream ends (a gRPC status, a proxy's HTTP error or a reset)
+// into a KvError.
+
 import { STATUS_CODES } from 'node:http';
 import type { ClientHttp2Stream, IncomingHttpHeaders, OutgoingHttpHeaders } from 'node:http2';
 import { unescape } from 'node:querystring';
@@ -5,12 +9,15 @@ import { KvError, PROXY_ADVICE, type ErrorCode, type Outcome } from '../../core/
 import { errorOf } from '../messages/status.js';
 import type { NodeConnection } from './node-connection.js';
 
-/** To a proxy, a whole channel is one body. */
+/**
+ * A proxy treats a whole long-lived stream as one request body, so the stream can hit its size
+ * limit.
+ */
 const BODY_LIMIT = 'it limits the size of a body (HTTP 413; nginx needs client_max_body_size 0)';
 
 /**
- * The answers of a proxy that another attempt would get too (grpc/doc/http-grpc-status-mapping.md).
- * All others count as UNAVAILABLE.
+ * A proxy's HTTP statuses that a retry would receive again (grpc/doc/http-grpc-status-mapping.md).
+ * All others map to UNAVAILABLE.
  */
 const REFUSALS: Readonly<Record<number, ErrorCode>> = {
   401: 'UNAUTHENTICATED',
@@ -21,17 +28,23 @@ const REFUSALS: Readonly<Record<number, ErrorCode>> = {
 export interface GrpcCallOptions {
   readonly path: string;
   readonly headers?: OutgoingHttpHeaders;
-  /** Assumed for a failure if the node did not report one. */
+  /**
+   * The outcome to report for a failure if the node did not state one: `none` if the call cannot
+   * have changed anything, otherwise `unknown`.
+   */
   readonly outcome: Outcome;
-  /** The bytes of the request so far. */
+  /** Returns the number of request bytes sent so far, for error messages. */
   sentBytes(): number;
-  /** Called once, after the last message. Data that follows a failure is not from a node. */
+  /**
+   * Called once, after the last message. Any data that arrives after a failure is not from a node.
+   */
   onEnd(failure: KvError | undefined): void;
 }
 
 /**
- * Begins a gRPC call (grpc/doc/PROTOCOL-HTTP2.md). The caller writes and reads its messages. The
- * client of grpc-js is not used: it dials by rules of its own, and hides what a proxy has answered.
+ * Starts a gRPC call (grpc/doc/PROTOCOL-HTTP2.md), and returns the stream on which the caller
+ * writes and reads messages. The grpc-js client is not used, because it imposes its own
+ * reconnection policy and hides a proxy's response.
  */
 export function beginCall(connection: NodeConnection, call: GrpcCallOptions): ClientHttp2Stream {
   const { endpoint: node, tls } = connection.target;
@@ -45,7 +58,10 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     te: 'trailers',
     ...call.headers,
   });
-  /** Nodes send no `server` header. */
+  /**
+   * Describes the proxy, if there is one. Nodes send no `server` header, so that header identifies
+   * a proxy.
+   */
   let proxy: string | undefined;
   let trailers: IncomingHttpHeaders | undefined;
   let hasEnded = false;
@@ -75,12 +91,12 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     if (connection.session.destroyed || connection.failure !== undefined)
       return fail('the connection broke');
     const cut = `cut the call after ${call.sentBytes()} bytes`;
-    // A proxy that has begun its answer can only reset the stream, whatever its reason.
+    // A proxy that has started its response can only reset the stream, whatever the reason.
     fail(
       proxy === undefined ? `it ${cut}` : `${proxy} ${cut}: it has lost the node, or ${BODY_LIMIT}`,
     );
   };
-  // An error is followed by `close`.
+  // Errors can be ignored, because `close` always follows.
   return stream
     .on('error', () => {})
     .on('end', onOver)

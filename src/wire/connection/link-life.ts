@@ -5,7 +5,10 @@ import type { Clock } from '../../io/ports/clock.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { NodeConnection, type DialTarget } from './node-connection.js';
 
-/** Each step has a time of its own. A lookup takes 5 s for each name server that is dead. */
+/**
+ * The steps of connecting, each with its own timeout. A DNS lookup takes 5 s for each name server
+ * that is down.
+ */
 const STEPS = {
   lookup: { timeoutMs: 30_000, failure: 'has a name whose lookup did not end' },
   dial: { timeoutMs: 5_000, failure: 'did not accept a connection' },
@@ -13,70 +16,101 @@ const STEPS = {
 } as const satisfies Record<ConnectStep, object>;
 
 const USUAL: Backoff = { baseMs: 50, maxMs: 2_000 };
-/** Each attempt costs the node a handshake. Clients that retried quickly would keep it full. */
+/**
+ * The backoff when the node is at its connection limit. Each attempt costs the node a handshake, so
+ * fast retries would keep it overloaded.
+ */
 const IF_FULL: Backoff = { baseMs: 2_000, maxMs: 8_000 };
-/** A node of another cluster is tried again, but rarely: it may be reconfigured meanwhile. */
+/**
+ * A node of another cluster or protocol is retried rarely. It may be reconfigured in the meantime.
+ */
 const IF_FOREIGN_MS = 5_000;
 
-/** Checks for silence are a round trip apart, within these bounds. Two outlast a resend of TCP. */
+/**
+ * Silence is checked once per round trip, within these bounds. Two checks outlast a TCP
+ * retransmission.
+ */
 const CHECK_MS = { least: 125, most: 1_000 };
-/** The first silent check sends a ping. That gets two more before a second connection is dialled. */
+/**
+ * The number of silent checks before a second connection is dialed. The first of them sends a ping.
+ */
 const SILENT_CHECKS = 3;
-/** Node.js reads nothing while a write is blocked, and a slow link frees its buffer in large steps. */
+/**
+ * The same while a write is blocked. Node.js reads nothing then, and a slow link drains its buffer
+ * in large steps.
+ */
 const SILENT_CHECKS_IF_BLOCKED = 12;
-/** A connection that is silent for this long ends, also without another to take its place. */
+/** A connection that is silent for this long is closed, even if there is no replacement. */
 const DEAD_MS = 7_000;
 const KEEPALIVE_MS = 5_000;
 
 export interface LinkLifeOptions extends DialTarget {
   readonly clock: Clock;
-  /** When to dial after a failure. Foreign is a node of another cluster or protocol. */
+  /**
+   * When to reconnect after a failure. A foreign node belongs to another cluster or has an
+   * incompatible protocol. `on-demand` waits for the next `connect()`.
+   */
   readonly redials: 'always' | 'unless-foreign' | 'on-demand';
-  /** No step of connecting gets less time than this. */
+  /** A lower bound on the timeout of each connection step. */
   readonly patienceMs?: number;
 }
 
+/** The client that sends calls over the managed connection. */
 export interface LinkUser {
-  /** Whether calls wait for an answer. */
+  /** Returns whether any calls are waiting for a response. */
   isWaiting(): boolean;
-  /** Whether a call waits that nobody would repeat. A short silence must not cost it its connection. */
+  /**
+   * Returns whether a call is in flight that nobody would retry. Its connection is then not
+   * replaced because of a short silence.
+   */
   isCommitted?(): boolean;
-  /** Must lead to {@link LinkLife.accept}, after a greeting if there is one, or end the connection. */
+  /**
+   * Must either call {@link ConnectionManager.accept}, after the handshake if there is one, or end
+   * the connection.
+   */
   onConnected(connection: NodeConnection): void;
-  /** The connection in use has ended, or there is none and an attempt has failed. */
+  /**
+   * Called when the active connection has ended, or when there is none and an attempt has failed.
+   */
   onDown(why: KvError): void;
 }
 
 /**
- * The life of a link to one endpoint, for the SDK, peers and tools alike.
+ * Maintains the connection to one endpoint: it dials, reconnects with backoff, and replaces a
+ * connection that has gone silent. The SDK, peers and operator tools all use it.
  *
  * ```
- * paused ──► connecting ──accepted──► open ──no answer to a ping──► silent, and connecting beside it
- *   ▲            │ failed              │ ▲                            │
- *   └────────────┴───────── ended ─────┘ └── the first one to speak ──┘
+ * backoff ──► connecting ──accepted──► open ──no response to a ping──► silent, dialing a second
+ *    ▲            │ failed              │ ▲                              │
+ *    └────────────┴───────── ended ─────┘ └── the first to respond wins ─┘
  * ```
  *
- * Silence may mean a busy, far or frozen node, or a connection that a NAT has forgotten. No time
- * limit tells these apart, but a new connection does: only in the last case is it greeted while
- * the old one stays silent. There is at most one attempt at a time, and none after `stop`.
+ * Silence may mean a busy, distant or frozen node, or a connection that a NAT has dropped. No
+ * timeout can distinguish these cases, but a second connection can: only in the last case does it
+ * complete its handshake while the old one stays silent. There is at most one attempt at a time,
+ * and none after `stop`.
  */
 export class LinkLife {
-  /** What the latest attempt is waiting for. */
+  /** The step that the latest connection attempt has reached. */
   step: ConnectStep = 'lookup';
   #inUse: NodeConnection | undefined;
   #attempt: NodeConnection | undefined;
-  /** Includes connections that only finish their calls, because the node takes no new ones on them. */
+  /** All open connections, including those that are only finishing their calls after a GOAWAY. */
   readonly #all = new Set<NodeConnection>();
   #isStopped = false;
-  /** Whether the last attempt did not reach the node, as opposed to being refused or cut off later. */
+  /**
+   * Whether the last attempt failed to reach the node, as opposed to being refused or disconnected
+   * later.
+   */
   #isDown = false;
   #failures = 0;
   #openedAtMs = 0;
-  /** Ends the time of the attempt's step, or the pause before the next attempt. */
+  /** Cancels the timeout of the attempt's current step, or the backoff before the next attempt. */
   #cancelWait: CancelTimer | undefined;
 
   #cancelCheck: CancelTimer | undefined;
   #stopKeepalive: CancelTimer | undefined;
+  /** The connection's byte counters (this field and the next) at the last silence check. */
   #receivedBytes = 0;
   #blockedBytes = 0;
   #silentChecks = 0;
@@ -92,7 +126,10 @@ export class LinkLife {
     return this.#inUse?.resolvedAddress;
   }
 
-  /** The connection for a new call. If there is none, it dials, and the user hears of the result. */
+  /**
+   * Returns the connection for a new call. If there is none, it starts dialing, and notifies the
+   * user of the result.
+   */
   connect(): NodeConnection | undefined {
     const session = this.#inUse?.session;
     if (session?.closed === true || session?.destroyed === true) this.#release();
@@ -100,14 +137,20 @@ export class LinkLife {
     return this.#inUse;
   }
 
-  /** The node is known to run again, so the pause after an attempt that did not reach it ends. */
+  /**
+   * Called when the node is known to be running again. Skips the backoff if the last attempt failed
+   * to reach it.
+   */
   hurry(): void {
     if (!this.#isDown || this.#attempt !== undefined) return;
     this.#endWait();
     this.connect();
   }
 
-  /** The node has greeted on this connection. Returns whether it is the one to use from now on. */
+  /**
+   * Called when the handshake on a connection has completed. Returns whether that connection is now
+   * the active one.
+   */
   accept(connection: NodeConnection, roundTripMs: number): boolean {
     if (this.#inUse !== undefined && !this.#hasSpoken()) {
       if (!this.#isReplaceable) this.#endAttempt();
@@ -129,14 +172,17 @@ export class LinkLife {
     return true;
   }
 
-  /** Call this after a write. Silence is checked only while something waits. */
+  /**
+   * Starts the silence checks, which run only while a response is expected. Call this after a
+   * write.
+   */
   expectAnswer(): void {
     if (this.#cancelCheck !== undefined || this.#inUse === undefined) return;
     this.#receivedBytes = this.#inUse.receivedBytes;
     this.#cancelCheck = this.options.timers.after(this.#checkMs, this.#check);
   }
 
-  /** Dials no more. The connection in use stays. */
+  /** Stops dialing. The active connection stays open. */
   stop(): void {
     this.#isStopped = true;
     this.#endAttempt();
@@ -173,7 +219,7 @@ export class LinkLife {
     this.#all.delete(connection);
     const wasInUse = connection === this.#inUse;
     if (wasInUse) {
-      // One that breaks right after it has opened does not reset the backoff.
+      // A connection that breaks right after opening does not reset the backoff.
       const wasStable = this.options.clock.monotonicMs() - this.#openedAtMs > USUAL.maxMs;
       this.#failures = wasStable ? 0 : this.#failures + 1;
       this.#release();
@@ -197,16 +243,19 @@ export class LinkLife {
       : reconnectDelayMs(this.#failures, why.code === 'OVERLOADED' && !wasOpen, random.fraction());
     this.#cancelWait = timers.after(delayMs, () => {
       this.#cancelWait = undefined;
-      // While a connection is in use, the next silent check dials.
+      // While there is an active connection, the next silence check does the dialing.
       if (this.#inUse === undefined) this.#dial();
     });
   }
 
-  /** Counts checks, not time: while this process stands still, it could not hear anything. */
+  /**
+   * Counts checks rather than elapsed time, because this process can receive nothing while it is
+   * stalled.
+   */
   readonly #check = (): void => {
     const connection = this.#inUse as NodeConnection;
     this.#cancelCheck = undefined;
-    // The last calls of a closed session have deadlines, and the next call dials anyway.
+    // The last calls on a closed session have their own deadlines, and the next call dials anyway.
     if (connection.session.closed && this.options.redials === 'on-demand') return this.#release();
     if (!this.#hasSpoken()) {
       const checks = ++this.#silentChecks;
@@ -219,13 +268,19 @@ export class LinkLife {
     this.#cancelCheck = this.options.timers.after(this.#checkMs, this.#check);
   };
 
-  /** After a GOAWAY, Node.js sends no pings. Silence then says nothing about the calls that wait. */
+  /**
+   * Whether a silent connection may be replaced. After a GOAWAY, Node.js sends no pings, so silence
+   * is no evidence that the calls in flight are lost.
+   */
   get #isReplaceable(): boolean {
     if (this.#inUse?.session.closed === true) return !this.user.isWaiting();
     return this.user.isCommitted?.() !== true;
   }
 
-  /** Whether the connection in use has moved since the last check. If so, no other is needed. */
+  /**
+   * Returns whether the active connection has transferred data since the last check. If so, it also
+   * abandons any attempt to replace that connection.
+   */
   #hasSpoken(): boolean {
     const { receivedBytes, blockedBytes } = this.#inUse as NodeConnection;
     const hasMoved = receivedBytes > this.#receivedBytes || blockedBytes < this.#blockedBytes;
@@ -237,7 +292,7 @@ export class LinkLife {
     return true;
   }
 
-  /** HTTP/2 answers a ping, also while the node reads no calls because it has too many. */
+  /** Sends an HTTP/2 ping. The node acknowledges it even while it has paused reading calls. */
   #ping({ session }: NodeConnection): void {
     if (session.destroyed) return;
     session.ping((error, roundTripMs) => {
@@ -245,7 +300,10 @@ export class LinkLife {
     });
   }
 
-  /** One long round trip may be a stall. Two are the distance. */
+  /**
+   * Adapts the check interval. It uses the shorter of the last two round trips, because a single
+   * long one may be a stall.
+   */
   #measured(roundTripMs: number): void {
     const distanceMs = Math.min(roundTripMs, this.#roundTripMs || roundTripMs, CHECK_MS.most);
     this.#checkMs = Math.max(distanceMs, CHECK_MS.least);
@@ -272,12 +330,18 @@ export class LinkLife {
   }
 }
 
-/** A refused identity does not count, because its file may be replaced at any time. */
+/**
+ * Returns whether the error comes from a node of another cluster or protocol. A rejected TLS
+ * identity does not count, because its file may be replaced at any time.
+ */
 export function isForeign({ code }: Pick<KvError, 'code'>): boolean {
   return code === 'WRONG_CLUSTER' || code === 'INCOMPATIBLE';
 }
 
-/** How long to wait after this many failed attempts in a row. `fraction` is random, from 0 to 1. */
+/**
+ * Returns the delay after this many consecutive failures. `fraction` is a random number from 0 to
+ * 1.
+ */
 export function reconnectDelayMs(failures: number, isFull: boolean, fraction: number): number {
   if (isFull) return backoffMs(IF_FULL, failures, fraction);
   return backoffMs(USUAL, failures, 0.5 + fraction / 2);

@@ -10,7 +10,10 @@ import { MAX_WINDOW_BYTES } from '../client/grpc-options.js';
 import { dial, type DialOptions, type OwnSocket } from '../tls/dial.js';
 import { peek, refusalIn } from '../tls/refusal.js';
 
-/** The next address of a name is dialled after this time, beside the earlier ones (RFC 8305). */
+/**
+ * If a name has several addresses, the next one is dialed in parallel after this delay (Happy
+ * Eyeballs, RFC 8305).
+ */
 const NEXT_ADDRESS_MS = 250;
 const HTTP2_PREFACE = 'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n';
 
@@ -31,22 +34,30 @@ export interface DialTarget extends Pick<SystemPorts, 'timers' | 'random'> {
 
 export interface ConnectionEvents {
   onStep(step: ConnectStep): void;
-  /** Both sides speak HTTP/2. */
+  /** Called when both sides have started HTTP/2. */
   onConnected(): void;
-  /** Nothing follows this. */
+  /** Called when the connection has ended or failed to open. No event follows it. */
   onEnd(why: KvError): void;
 }
 
-/** One HTTP/2 connection to an endpoint, from the lookup to its end. It never connects again. */
+/**
+ * One HTTP/2 client connection to a node: DNS lookup, TCP, optional TLS, and HTTP/2 setup. It
+ * starts connecting when it is constructed and never reconnects. `ConnectionManager` creates a new
+ * one for each attempt.
+ */
 export class NodeConnection {
   /** Set before `onConnected`. */
   session!: ClientHttp2Session;
   /** Why the connection has ended; undefined until then. */
   failure: KvError | undefined;
-  /** For each address that is being dialled its sockets, oldest first. Then those of the winner. */
+  /**
+   * The sockets of each address that is being dialed, oldest first. Once connected, only the
+   * winner's remain.
+   */
   readonly #dials = new Set<Socket[]>();
   #tcp: Socket | undefined;
   #cancelNextAddress: CancelTimer | undefined;
+  /** Whether any address has accepted a TCP connection. */
   #hasReached = false;
 
   constructor(
@@ -62,18 +73,24 @@ export class NodeConnection {
     return ip && (isIP(ip) === 6 ? `[${ip}]:${port}` : `${ip}:${port}`);
   }
 
-  /** The bytes that have arrived, of any kind. */
+  /** The number of bytes received on the TCP socket, including pings and TLS records. */
   get receivedBytes(): number {
     return this.#tcp?.bytesRead ?? 0;
   }
 
-  /** The bytes for which the system's buffer has no room. Node.js has no public name for them. */
+  /**
+   * The number of bytes that are waiting for space in the kernel's send buffer. Node.js has no
+   * public API for this.
+   */
   get blockedBytes(): number {
     const handle = Reflect.get(this.#tcp ?? {}, '_handle') as { writeQueueSize?: number } | null;
     return handle?.writeQueueSize ?? 0;
   }
 
-  /** A text `why` follows the endpoint in the message. Destroys all sockets: a frozen node would never close them. */
+  /**
+   * Closes the connection. A string `reason` is appended to the endpoint to form the error message.
+   * The sockets are destroyed, because a frozen node would never complete a graceful close.
+   */
   end(why: KvError | string): void {
     if (this.failure !== undefined) return;
     this.failure = typeof why === 'string' ? this.#unavailable(` ${why}`) : why;
@@ -101,7 +118,7 @@ export class NodeConnection {
         .catch((error: unknown) => {
           if (!this.#dials.delete(sockets)) return;
           destroy(sockets);
-          // A refusal says more than the socket error of another address.
+          // A refusal by a node is more informative than the socket error of another address.
           if (error instanceof KvError) refusal = error;
           if (addresses.length + this.#dials.size > 0) dialNext();
           else this.end(this.#explain(refusal ?? error));
@@ -110,7 +127,10 @@ export class NodeConnection {
     dialNext();
   }
 
-  /** A frozen node still accepts TCP connections. So an address wins only when it has spoken. */
+  /**
+   * Connects to one address. A frozen node still accepts TCP connections, so this resolves only
+   * when the node has sent its HTTP/2 settings.
+   */
   async #dial(host: string, port: number, sockets: Socket[]): Promise<ClientHttp2Session> {
     const { endpoint, tls } = this.target;
     const own: OwnSocket = (socket) => {
@@ -130,7 +150,8 @@ export class NodeConnection {
       return await beginHttp2(socket);
     } catch (error) {
       if (tls !== undefined || tcp.bytesRead === 0 || !this.#dials.has(sockets)) throw error;
-      // Without TLS the client speaks first, so HTTP/2 has discarded the answer. Ask for it again.
+      // The node may have sent a refusal, which the HTTP/2 client has discarded. Without TLS the
+      // client speaks first, so connect again, send the preface and read the raw response.
       const again = await openTcp();
       again.write(HTTP2_PREFACE);
       throw refusalIn(await peek(again), endpoint) ?? error;
@@ -169,14 +190,16 @@ export class NodeConnection {
   }
 }
 
-/** Resolves when the other side has sent its settings. */
+/** Starts HTTP/2 on the socket, and resolves when the server has sent its settings. */
 function beginHttp2(socket: Socket): Promise<ClientHttp2Session> {
   return new Promise((resolve, reject) => {
-    // Each call names its own authority. A client reads at once, so its window costs no memory.
+    // The URL is a placeholder, because each call sets its own authority. A client reads
+    // immediately, so its large window costs no memory.
     const session = connectHttp2('http://node', {
       createConnection: () => socket,
       settings: { initialWindowSize: MAX_WINDOW_BYTES },
-      // Node.js counts the requests that wait to be sent, and beyond this bound refuses their answers.
+      // Node.js counts unsent requests against this limit, and rejects their responses once it is
+      // exceeded.
       maxSessionMemory: Number.MAX_SAFE_INTEGER,
     });
     session.on('error', reject).once('remoteSettings', () => resolve(session));
@@ -184,7 +207,10 @@ function beginHttp2(socket: Socket): Promise<ClientHttp2Session> {
   });
 }
 
-/** Newest first, so that TLS ends before the TCP socket below it. `dial` says why. */
+/**
+ * Destroys the newest socket first, so that TLS closes before its TCP socket. Otherwise Node.js 20
+ * can crash.
+ */
 function destroy(sockets: readonly Socket[]): void {
   for (const socket of sockets.toReversed()) socket.destroy();
 }
@@ -192,8 +218,9 @@ function destroy(sockets: readonly Socket[]): void {
 const lookups = new Map<string, Promise<readonly string[]>>();
 
 /**
- * A lookup cannot be ended. It holds a thread of the pool, and the process, until the name server
- * has answered or the system gives up. So all who need a name meanwhile share one lookup.
+ * Resolves a host name. A lookup cannot be cancelled: it occupies a pool thread, and keeps the
+ * process alive, until the name server responds or the system gives up. So concurrent lookups of a
+ * name are shared.
  */
 function lookUp(host: string): Promise<readonly string[]> {
   if (isIP(host) !== 0) return Promise.resolve([host]);
@@ -207,7 +234,10 @@ function lookUp(host: string): Promise<readonly string[]> {
   return lookup;
 }
 
-/** Begins at a random address of the preferred family, so that dialling again may reach another node. */
+/**
+ * Reorders the addresses to start at a random one of the preferred IP family, so that a reconnect
+ * may reach another node.
+ */
 function rotated(addresses: readonly string[], fraction: number): string[] {
   const preferred = addresses.filter((address) => isIP(address) === isIP(addresses[0] ?? ''));
   return [...new Set([...preferred.slice(Math.floor(fraction * preferred.length)), ...addresses])];

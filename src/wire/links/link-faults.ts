@@ -1,28 +1,28 @@
 import { NO_FAULT_SETTINGS, type FaultSettings } from '../messages/reports.js';
 
 /**
- * Faults injected by an operator: a cut or slow network, or a wrong clock. They are checked for
- * every call, so that they can change at any time.
+ * The faults that an operator has injected into this node for testing: a partitioned or slow
+ * network, or a skewed clock. They are checked for every call, so they can change at any time.
  */
 export class InjectedFaults {
   settings: FaultSettings = NO_FAULT_SETTINGS;
 
-  /** The delay before every answer and every call to another node. */
+  /** The delay before every response, and before every call to another node. */
   get delayMs(): number {
     return this.settings.delayMs;
   }
 
-  /** Whether to drop all calls and answers to this node. */
+  /** Returns whether to drop all calls and responses that are sent to the given node. */
   dropsTo(nodeId: string): boolean {
     return this.settings.dropTo.includes(nodeId);
   }
 
-  /** Whether to drop all calls and answers from this node. */
+  /** Returns whether to drop all calls and responses that arrive from the given node. */
   dropsFrom(nodeId: string): boolean {
     return this.settings.dropFrom.includes(nodeId);
   }
 
-  /** The faults in words, for `status`. */
+  /** Describes each active fault, for the node's status report. */
   describe(): string[] {
     const { dropTo, dropFrom, delayMs, skewMs } = this.settings;
     return [

@@ -1,3 +1,7 @@
+// The gRPC implementation of `Link`, the interface through which the SDK calls a node. It converts
+// SDK calls to protobuf messages, and sends them over a channel: one stream that multiplexes many
+// calls.
+
 import type { CallSignal } from '../../core/cancellation.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
 import { SERIAL, isAnsweredCode } from '../../core/paxos/dedup-table.js';
@@ -33,7 +37,7 @@ import { codeFromWire, outcomeFromWire } from '../messages/status.js';
 
 type LinkerOptions = Pick<ChannelClientOptions, 'clock' | 'timers' | 'random' | 'tls' | 'bounds'>;
 
-/** Connects the SDK to nodes over gRPC, with a channel to each. */
+/** Creates the factory with which the SDK opens a link to each node. */
 export function createGrpcLinker(options: LinkerOptions): Linker {
   const { clock } = options;
   const timers = deadlineTimers(options.timers, clock);
@@ -114,7 +118,10 @@ class ChannelLink implements Link {
   }
 }
 
-/** A get, put or outcome. Its answer is copied out of the frame, because users keep it. */
+/**
+ * A get, put, commit or outcome query. The record in its response is copied out of the frame,
+ * because applications retain it.
+ */
 class OutgoingOperation extends OutgoingCall {
   constructor(
     readonly call: NodeCall,
@@ -125,6 +132,7 @@ class OutgoingOperation extends OutgoingCall {
       call.key.length +
         call.record.length +
         call.options.expect.length +
+        // A character takes up to 3 bytes in UTF-8.
         call.options.zone.length * 3,
     );
   }
@@ -142,6 +150,7 @@ class OutgoingOperation extends OutgoingCall {
       consistency: consistencyToWire(options.level),
       zone: options.zone,
       receipt: options.receipt,
+      // The request id and the minimum version share one field on the wire.
       version: options.requestId.length > 0 ? options.requestId : options.minVersion,
       expect: options.expect,
       traceparent: options.traceparent,
@@ -189,7 +198,8 @@ const KIND_ON_WIRE: Readonly<Record<CallKind, v1.CallKind>> = {
 
 function nodeAnswerOf(answer: v1.Answer): NodeAnswer {
   const { code, record, header, version, lockAgeMs } = answer;
-  // A node that does not know this flag returns it as it was stored.
+  // `SERIAL` is a flag in the stored result code. A node that does not know the flag returns it
+  // unchanged, so clear it here.
   const result = answer.result & ~SERIAL;
   const isBare = record.length + header.length + version.length + result === 0;
   if (isBare && code === v1.ErrorCode.ERROR_NONE && !answer.receipt) return SUCCEEDED;
@@ -206,6 +216,7 @@ function nodeAnswerOf(answer: v1.Answer): NodeAnswer {
     outcome: outcomeFromWire(answer.outcome),
     message: answer.message,
     record: record.length === 0 ? undefined : Buffer.from(record),
+    // If a newer record superseded a put, the response carries that record's header.
     shadow: header.length === 0 ? undefined : header,
     receipt: answer.receipt ? receiptOf(answer.receipt) : undefined,
     ...(result === 0 ? {} : { result }),
@@ -214,7 +225,10 @@ function nodeAnswerOf(answer: v1.Answer): NodeAnswer {
   };
 }
 
-/** An unreadable receipt must not hide the answer that it explains. */
+/**
+ * Decodes the receipt (a report of how the request was executed). A malformed receipt is dropped,
+ * so that it does not hide the response.
+ */
 function receiptOf(receipt: v1.Receipt.$Properties): NodeAnswer['receipt'] {
   try {
     return receiptFromWire(receipt);
@@ -227,7 +241,10 @@ function failedAnswer(code: ErrorCode, outcome: Outcome, message: string): NodeA
   return { code, outcome, message, record: undefined, shadow: undefined, receipt: undefined };
 }
 
-/** A call that changes nothing, so a failure has the outcome `none`. */
+/**
+ * A read-only call, such as a scan or a ping. Its failures always have the outcome `none` (no
+ * effect).
+ */
 class OutgoingQuestion<T> extends OutgoingCall {
   constructor(
     private readonly fields: v1.Call.$Properties,

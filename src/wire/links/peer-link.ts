@@ -1,3 +1,7 @@
+// The gRPC implementation of `Peer`, the interface through which a node calls another node's
+// replica. Calls travel over a channel: one stream that multiplexes many calls. This is also where
+// injected network faults are applied to outgoing calls.
+
 import { KvError } from '../../core/errors.js';
 import type { ClusterFacts, LinkState } from '../../io/messages/link.js';
 import type {
@@ -46,7 +50,7 @@ export interface PeerLinkOptions extends Passed, Partial<Omit<PeerEvents, 'onCon
   /** The id of this node. */
   readonly selfId: string;
   readonly facts: ClusterFacts;
-  /** The present identity of this node's cluster; empty while it is not known, and by default. */
+  /** Returns the random id of this node's cluster. It is empty while unknown, and by default. */
   readonly clusterIdentity?: () => string;
   readonly faults?: LinkFaults;
   readonly onState?: (state: PeerLinkState) => void;
@@ -54,34 +58,39 @@ export interface PeerLinkOptions extends Passed, Partial<Omit<PeerEvents, 'onCon
 
 export interface PeerLinkState {
   /**
-   * `refused`: the other side belongs to another cluster, uses another protocol, or is another node
-   * than expected. It is tried again from time to time.
+   * `refused` means that the other side rejected this node, belongs to another cluster, uses
+   * another protocol, or is not the expected node. It is retried periodically.
    */
   readonly kind: 'connected' | 'connecting' | 'refused';
   /** Why the link is not connected; empty if it is. */
   readonly reason: string;
 }
 
-/** Stands for any node. No node has this id. */
+/** A `nodeId` that matches any node. No real node has this id. */
 export const ANY_NODE = '';
 
 const CONNECTING: PeerLinkState = { kind: 'connecting', reason: 'it is still connecting' };
 const CONNECTED: PeerLinkState = { kind: 'connected', reason: '' };
 
 /**
- * Another node's replica, over a channel that connects at once and stays open until it is closed.
- * Headers and records in answers are views of their frame: copy what is kept for long.
+ * A link to one other node. It connects immediately, and keeps reconnecting until it is closed.
+ * Headers and records in responses are views into their frame, so copy any that are retained. The
+ * `slot` of a call is a number that the caller uses to match it with its response.
  */
 export class PeerLink implements Peer, AnsweringPeer {
   readonly nodeId: string;
-  /** The present `host:port`. */
+  /** The node's current `host:port`. */
   address: string;
   state = CONNECTING;
-  /** The round trip of the last ping or of the greeting; undefined before the first connection. */
+  /** The round trip of the last ping or of the handshake. Undefined before the first connection. */
   roundTripMs: number | undefined;
   #channel: ChannelClient;
   readonly #faults: LinkFaults;
   #closed = false;
+  /**
+   * Incarnations (ids that change when a node loses writes) that were received but not yet
+   * reported.
+   */
   #unheardIncarnations: Incarnations | undefined;
 
   constructor(private readonly options: PeerLinkOptions) {
@@ -151,7 +160,9 @@ export class PeerLink implements Peer, AnsweringPeer {
     });
   }
 
-  /** The node has greeted this one. If it was down, it is dialled at once. */
+  /**
+   * Called when the other node has connected to this one. If it was down, it is dialed immediately.
+   */
   hurry(): void {
     this.#channel.hurry();
   }
@@ -172,7 +183,10 @@ export class PeerLink implements Peer, AnsweringPeer {
     return this.#channel.close(graceMs);
   }
 
-  /** False if an injected fault drops the answer. The call then waits for its deadline. */
+  /**
+   * Returns false if an injected fault drops the call's response. The call then waits until its
+   * deadline.
+   */
   hears(call: OutgoingCall): boolean {
     if (!this.#faults.dropsFrom(this.nodeId)) return true;
     this.#channel.swallow(call);
@@ -202,8 +216,8 @@ export class PeerLink implements Peer, AnsweringPeer {
 
   #onSender(incarnations: Incarnations | undefined, commitCounter: number): void {
     if (incarnations !== undefined) this.#unheardIncarnations = incarnations;
-    // An injected fault drops everything from this node. Report its incarnations with the first
-    // frame after the fault.
+    // While an injected fault drops everything from the other node, report nothing. Its
+    // incarnations are reported with the first frame after the fault ends.
     if (this.#faults.dropsFrom(this.nodeId)) return;
     const { onIncarnations, onCommitCounter } = this.options;
     if (this.#unheardIncarnations !== undefined) {

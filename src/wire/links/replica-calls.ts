@@ -1,3 +1,8 @@
+// The calls that a node sends to another node's replica through a `PeerLink`. Each class builds the
+// protobuf message for one kind of call, and validates and delivers its response. A `slot` is a
+// number that the caller uses to match a response with its call. On the wire, the tombstone GC
+// horizon is called `fence`.
+
 import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import type { ErrorCode } from '../../core/errors.js';
 import { HORIZON_BYTES } from '../../core/records/horizon.js';
@@ -29,11 +34,15 @@ import { codeFromWire } from '../messages/status.js';
 /** The link that carries a call. */
 export interface AnsweringPeer {
   readonly nodeId: string;
-  /** False if an injected fault drops the answer. The call then goes on waiting. */
+  /** Returns false if an injected fault drops the response. The call then keeps waiting. */
   hears(call: OutgoingCall): boolean;
 }
 
-/** A call to a replica. A failure says whether it was sent, and so may have been applied. */
+/**
+ * The base class of calls to a replica. A failure's kind states whether the call can have taken
+ * effect: `unreachable` was never sent, `refused` was rejected without effect, and `failed` may
+ * have been applied.
+ */
 abstract class ReplicaOutgoing extends OutgoingCall {
   constructor(
     protected readonly peer: AnsweringPeer,
@@ -70,7 +79,11 @@ abstract class ReplicaOutgoing extends OutgoingCall {
   }
 }
 
-/** Send each new field in `message`. For `ApplyCall`, also compare it in `batchedWith`. */
+/**
+ * The fields that all replica calls have. The `Exhaustive` types below stop compiling when a call
+ * gains a field. Send the new field in `message`, and for `ApplyCall` also compare it in
+ * `tryBatch`.
+ */
 type CommonField = 'key' | 'keyHash' | 'deadlineMs' | 'placementVersion' | 'traceparent';
 
 const APPLY_KINDS = {
@@ -81,6 +94,7 @@ const APPLY_KINDS = {
 const APPLIED: ApplyAnswer = { kind: 'applied' };
 const ABSENT = { kind: 'absent' } as const;
 
+/** Stores a record on the replica: a plain write, a Paxos accept, or a copy made by repair. */
 export class OutgoingApply extends ReplicaOutgoing {
   constructor(
     peer: AnsweringPeer,
@@ -95,6 +109,7 @@ export class OutgoingApply extends ReplicaOutgoing {
 
   message(id: number, timeoutMs: number): v1.Call.$Properties {
     const { key, record, source, horizon, guard, placementVersion, traceparent } = this.call;
+    // A guarded accept is stored only if the receiver can itself cast the last vote of a majority.
     if (guard !== undefined) {
       return {
         id,
@@ -114,7 +129,7 @@ export class OutgoingApply extends ReplicaOutgoing {
     return { id, kind, timeoutMs, key, record, fence: horizon, placementVersion, traceparent };
   }
 
-  /** Only plain writes are batched. Copies and accepts are rare, and some have a horizon. */
+  /** Only plain writes are batched. Copies and accepts are rare, and some carry a horizon. */
   override batchedWith(next: OutgoingCall): ApplyCall | undefined {
     if (!(next instanceof OutgoingApply)) return undefined;
     const { call } = this;
@@ -128,6 +143,8 @@ export class OutgoingApply extends ReplicaOutgoing {
   }
 
   protected succeeded({ header, lockAgeMs }: v1.Answer): void {
+    // A header in the response means that the replica kept its existing record, which has that
+    // header.
     if (header.length === 0) {
       this.call.onApplied(this.slot, lockAgeMs === 0 ? APPLIED : { kind: 'applied', lockAgeMs });
     } else if (header.length === HEADER_BYTES) {
@@ -140,6 +157,7 @@ export class OutgoingApply extends ReplicaOutgoing {
   }
 }
 
+/** Reads a key's record, or only its header, from the replica. */
 export class OutgoingRead extends ReplicaOutgoing {
   constructor(
     peer: AnsweringPeer,
@@ -170,7 +188,9 @@ export class OutgoingRead extends ReplicaOutgoing {
     } else this.#give(ABSENT, horizon);
   }
 
-  /** Adds the horizon only if there is one: most partitions have none. */
+  /**
+   * Delivers the response. It adds the horizon only if there is one, and most partitions have none.
+   */
   #give(answer: ReadAnswer & { kind: 'found' | 'absent' }, horizon: Uint8Array): void {
     this.call.onRead(this.slot, horizon.length === 0 ? answer : { ...answer, horizon });
   }
@@ -180,6 +200,7 @@ export class OutgoingRead extends ReplicaOutgoing {
   }
 }
 
+/** The prepare phase of Paxos: requests the replica's promise for a ballot. */
 export class OutgoingPrepare extends ReplicaOutgoing {
   constructor(
     peer: AnsweringPeer,
@@ -221,11 +242,14 @@ export class OutgoingPrepare extends ReplicaOutgoing {
   }
 }
 
-/** A scan, a ping or a rare request (`Peer.ask`): both the call and its answer have a body. */
+/**
+ * A scan, a ping or a background RPC. Both its request and its response are encoded in the `body`
+ * field.
+ */
 export interface Question<T> {
   readonly fields: v1.Call.$Properties & { readonly body: Uint8Array };
   readonly decode: (body: Uint8Array) => T;
-  /** Names the answer in the error if it cannot be decoded. */
+  /** Describes the response in the error message if it cannot be decoded. */
   readonly unreadable: string;
 }
 

@@ -3,8 +3,9 @@ import type { SeedAnswer } from '../../io/messages/peer-rpcs.js';
 import { ANY_NODE, PeerLink, type PeerLinkOptions } from './peer-link.js';
 
 /**
- * Asks the node at `options.address`, whichever it is, for the members of the cluster. Uses its own
- * channel and closes it afterwards. Tries to connect until the deadline, or until `signal` fires.
+ * Queries a seed for the cluster's members, for gossip. A seed is a configured address, and
+ * whichever node listens there is accepted. This opens a temporary link and closes it afterwards.
+ * It keeps trying to connect until the deadline, or until `signal` fires.
  */
 export function askSeed(
   options: Omit<PeerLinkOptions, 'nodeId' | 'onState'>,
@@ -17,7 +18,7 @@ export function askSeed(
     code: 'UNAVAILABLE',
     message: `the seed ${address}: ${reason}`,
   });
-  // A node closes its links before its gossip stops, so a last round may still ask.
+  // A node closes its links before it stops gossip, so a last gossip round may still call this.
   if (signal.aborted) return Promise.resolve(unreachable('this node is stopping'));
   return new Promise((resolve) => {
     const finish = (answer: SeedAnswer | ReplicaFailure): void => {
@@ -39,6 +40,10 @@ export function askSeed(
   });
 }
 
+/**
+ * Queries an already connected seed for its node id, its incarnation (an id that changes when a
+ * node loses writes) and the members that it knows.
+ */
 export async function askLinkedSeed(
   seed: Peer,
   from: string,

@@ -1,3 +1,7 @@
+// Converts the options of an SDK request to and from the protobuf message `Call`. This runs for
+// every request, so the options are listed by hand, and types verify that none is missed. Rare
+// options are those that most requests leave at their defaults.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { VERSION_BYTES } from '../../core/records/version.js';
 import {
@@ -9,21 +13,25 @@ import {
 import { requireConsistency, requireLength } from './codec.js';
 import { v1 } from './messages.js';
 
+/** A binary W3C trace context: a 16-byte trace id, an 8-byte span id and one byte of flags. */
 export const TRACEPARENT_BYTES = 25;
 
 /**
- * `T` if `Handled` names all its fields, and otherwise `never`. Code that copies fields by hand
- * would silently drop a new one. With this type it stops compiling instead.
+ * Evaluates to `T` if `Handled` lists all its fields, and otherwise to `never`. Code that copies
+ * fields by hand would silently drop a new one. With this type, it fails to compile instead.
  */
 export type Exhaustive<T, Handled extends keyof T> = keyof T extends Handled ? T : never;
 
-/** The options that the codec names one by one. Any other belongs to `RareOptions`. */
+/** The options that are encoded individually. All others belong to `RareOptions`. */
 type Common = 'level' | 'zone' | 'receipt' | 'minVersion' | 'requestId' | 'expect' | 'traceparent';
 
-/** The options as this codec knows them. It stops compiling if one is neither common nor rare. */
+/** `CallOptions`, with a compile-time check that every option is either common or rare. */
 type WireOptions = Exhaustive<CallOptions, Common | keyof RareOptions>;
 
-/** Runs for every call, so it names the options: a loop over the table costs some 60 ns. */
+/**
+ * Returns whether any rare option is set. It lists them by hand, because a loop would add about 60
+ * ns to every call.
+ */
 export function hasRareOptions(
   options: Exhaustive<
     RareOptions,
@@ -36,12 +44,15 @@ export function hasRareOptions(
   );
 }
 
-/** Only the rare options of a request. */
+/** Copies only the rare options of a request. */
 export function rareOptionsOf(from: RareOptions): RareOptions {
   return Object.fromEntries(RARE_OPTIONS.map((name) => [name, from[name]])) as RareOptions;
 }
 
-/** Whether a put sets no options besides its level, its zone and `maxLagMs`. */
+/**
+ * Returns whether a put sets no options other than its consistency level, zone and `maxLagMs`. Only
+ * such puts can be batched.
+ */
 export function isPlainPut(options: WireOptions): boolean {
   const { receipt, minVersion, expect, traceparent, add, addWithTtl, inTurn, lockAge, openMs } =
     options;
@@ -50,7 +61,7 @@ export function isPlainPut(options: WireOptions): boolean {
   return !receipt && bytes === 0 && !adds && !inTurn && !lockAge && openMs === 0;
 }
 
-/** On the wire, the question for the outcome of a commit is a commit without a record. */
+/** On the wire, a query for the outcome of a commit is a commit without a record. */
 export function kindFromWire({ kind, record }: v1.Call): CallKind {
   if (kind === v1.CallKind.CALL_GET) return 'get';
   if (kind === v1.CallKind.CALL_PUT) return 'put';
@@ -62,8 +73,10 @@ export function kindFromWire({ kind, record }: v1.Call): CallKind {
 export function optionsFromWire(call: v1.Call, kind: CallKind): CallOptions {
   const level = requireConsistency(call.consistency);
   const version = requireLength(call.version, VERSION_BYTES, 'version');
+  // The `version` field holds the request id in an outcome query, and otherwise the minimum
+  // version.
   const isQuestion = kind === 'outcome' || kind === 'commit-outcome';
-  // One literal, because a spread or a loop would take several times as long.
+  // Use one object literal, because a spread or a loop would take several times as long.
   return {
     level,
     zone: call.zone,

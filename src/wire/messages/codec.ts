@@ -1,3 +1,8 @@
+// Converts common values between their protobuf messages and the internal types: consistency
+// levels, versions, receipts (reports of how a request was executed), members, and the welcome (a
+// node's handshake response). The `require*` functions throw INVALID_ARGUMENT with the name of the
+// invalid field.
+
 import { hexOf, NO_BYTES } from '../../core/bytes.js';
 import {
   CONSISTENCY_LEVELS,
@@ -16,9 +21,13 @@ import {
 import type { Welcome } from '../../io/messages/link.js';
 import { hexToWire, v1, PROTOCOLS } from './messages.js';
 
+/** The size of a writer id, the random part of a version that makes it unique. */
 const WRITER_BYTES = 8;
 
-/** Levels by their number in messages. 0 means that none was given, which is the default level. */
+/**
+ * Consistency levels, indexed by their number on the wire. 0 means unset, which is the default
+ * level.
+ */
 const LEVEL_OF_NUMBER: readonly Consistency[] = [DEFAULT_CONSISTENCY, ...CONSISTENCY_LEVELS];
 
 const NUMBER_OF_LEVEL: Readonly<Record<Consistency, v1.Consistency>> = { ...v1.Consistency };
@@ -41,11 +50,13 @@ export function requireAtMost(number: number, limit: number, field: string): voi
   if (number > limit) throw invalidArgument(field, `${number}, the limit is ${limit}`);
 }
 
+/** Requires a number from 1 to `max`, inclusive. */
 export function requireFromOne(number: number, most: number, field: string): void {
   if (number < 1 || number > most)
     throw invalidArgument(field, `${number}, it must be 1 to ${most}`);
 }
 
+/** Requires the field to be empty or exactly `length` bytes long. */
 export function requireLength(bytes: Uint8Array, length: number, field: string): Uint8Array {
   if (bytes.length === 0 || bytes.length === length) return bytes;
   throw invalidArgument(field, `${bytes.length} bytes, it must be ${length} or empty`);
@@ -58,7 +69,7 @@ export function versionToWire(version: Version): v1.Version.$Properties {
   return { wallMs: version.wallMs, logical: version.logical, writer };
 }
 
-/** Throws INVALID_ARGUMENT with the part of `field` that is out of bounds. */
+/** Throws INVALID_ARGUMENT, naming the part of `field` that is out of range. */
 export function versionFromWire(version: v1.Version.$Properties, field: string): Version {
   const wallMs = version.wallMs ?? 0;
   const logical = version.logical ?? 0;
@@ -79,7 +90,7 @@ export function receiptToWire(receipt: Receipt): v1.Receipt.$Properties {
   return { ...receipt, replicas, shadowedBy: versionOrNull(receipt.shadowedBy) };
 }
 
-/** Encoders leave out a field that is null. */
+/** Returns null for an absent version, because protobuf encoders omit null fields. */
 export const versionOrNull = (version?: Version) => (version ? versionToWire(version) : null);
 export const receiptOrNull = (receipt?: Receipt) => (receipt ? receiptToWire(receipt) : null);
 
@@ -127,7 +138,9 @@ export function welcomeFromWire(welcome: v1.Welcome.$Properties): Welcome {
   };
 }
 
-/** An object without the field if the other side sent none. */
+/**
+ * Returns an object to spread: it has the cluster's random id in hex, or is empty if none was sent.
+ */
 export function clusterIdentityFromWire(bytes: Uint8Array): { readonly clusterIdentity?: string } {
   return bytes.length === 0 ? {} : { clusterIdentity: hexOf(bytes) };
 }

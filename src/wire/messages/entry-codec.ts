@@ -1,9 +1,13 @@
+// Converts stored records to the entries that the unary gRPC API returns. An entry's version is the
+// one at which its value last changed. The record's own version can be higher, because a Paxos
+// round may rewrite a record without changing its value.
+
 import { KvError } from '../../core/errors.js';
 import { changedOf, decodeRecord, expiryOf, type RecordFields } from '../../core/records/record.js';
 import { versionToWire } from './codec.js';
 import type { v1 } from './messages.js';
 
-/** The answer to a get. */
+/** Builds the response to a get. `record` is undefined if the key has no record. */
 export function entryToWire(record: Uint8Array | undefined): v1.GetResponse.$Properties {
   if (record === undefined) return { found: false };
   const fields = fieldsOf(record);
@@ -12,7 +16,10 @@ export function entryToWire(record: Uint8Array | undefined): v1.GetResponse.$Pro
     : { found: true, ...valueFields(fields) };
 }
 
-/** One entry in the answer to a scan. With `keysOnly`, `record` is only the head of a record. */
+/**
+ * Builds one entry of a scan response. With `keysOnly`, `record` holds only the metadata at the
+ * start of the record.
+ */
 export function scanEntryToWire(
   key: Uint8Array,
   record: Uint8Array,
@@ -22,7 +29,6 @@ export function scanEntryToWire(
   return { key, version: versionToWire(changedOf(record)), expiresAtMs: expiryOf(record) ?? null };
 }
 
-/** The version is the one at which the value last changed. */
 function valueFields({ value, changed, version, expiresAtMs }: RecordFields) {
   return { value, version: versionToWire(changed ?? version), expiresAtMs: expiresAtMs ?? null };
 }

@@ -1,3 +1,6 @@
+// Builds the report for `kvctl explain`: what each replica of a key stores, which record wins, and
+// why. A horizon is the version up to which the replicas have agreed to drop tombstones.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { isExpired } from '../../core/records/expiry.js';
 import { isHidden, NO_HORIZON } from '../../core/records/horizon.js';
@@ -16,8 +19,8 @@ import { decodeDecision, readTransactionId } from '../../core/transactions/decis
 import { deriveOutcome, decodeIntent } from '../../core/transactions/intent.js';
 
 /**
- * Describes what each replica of a key holds, and which record wins and why. `nowMs` is the wall
- * time that decides what has expired.
+ * Builds the report from the read response of each replica. `nowMs` is the wall time that
+ * determines which records have expired.
  */
 export function explain(
   keyHash: number,
@@ -38,7 +41,10 @@ export function explain(
 
 type Order = (a: ExplainedReplica, b: ExplainedReplica) => number;
 
-/** Which of these copies wins, and why. They may come from the reports of several nodes. */
+/**
+ * Determines which replicas have the winning record, and why. The entries may come from the reports
+ * of several nodes.
+ */
 export function winnerOf(
   replicas: readonly ExplainedReplica[],
   compare: Order = (a, b) => Number(orderOf(a) > orderOf(b)) - Number(orderOf(a) < orderOf(b)),
@@ -52,12 +58,18 @@ export function winnerOf(
   };
 }
 
-/** Text that sorts as records do: by version, then tombstones after values, then by digest. */
+/**
+ * Returns a string that sorts in record order: by version, then tombstones after values, then by
+ * digest.
+ */
 export function orderOf({ version, tombstone, digest }: ExplainedReplica): string {
   return version ? `${formatVersion(version)} ${tombstone ? 1 : 0} ${digest}` : '';
 }
 
-/** Sentences about the transaction that has an intent on one of the copies; empty if none has. */
+/**
+ * Describes the transaction that has an intent (a provisional write) on any replica of the key, and
+ * what each replica of its decision record says. Returns an empty string if there is no intent.
+ */
 export async function explainIntent(
   copies: readonly ReplicaCopy[],
   copiesOf: (key: Uint8Array) => Promise<readonly ReplicaCopy[]>,
@@ -81,7 +93,10 @@ function recordOf({ answer }: ReplicaCopy): Uint8Array | undefined {
   return answer.kind === 'found' ? answer.record : undefined;
 }
 
-/** `horizons` are the horizons committed by the replicas that hold no record. */
+/**
+ * `horizons` are the committed horizons of the replicas that have no record. The record is reported
+ * as `hidden` if all of them hide it.
+ */
 function explainCopy(
   { node, answer }: ReplicaCopy,
   horizons: readonly Uint8Array[],
@@ -102,7 +117,7 @@ function explainCopy(
     return { ...nothing, result: answer.kind, reason: `${answer.code}: ${answer.message}` };
   }
   const { record, header } = answer;
-  // Only the header is known. It has neither sizes nor the expiry.
+  // Only the header is known, and it contains neither the sizes nor the expiry.
   if (record === undefined) {
     const version = versionOf(header);
     const digest = formatDigest(header);

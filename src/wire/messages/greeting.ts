@@ -1,3 +1,11 @@
+// The handshake that opens a channel, the gRPC stream that multiplexes calls. The client sends a
+// `Hello`, and the node responds with a `Welcome`. This file builds the hello, and checks that both
+// sides belong to the same cluster and are compatible.
+//
+// `knows` lists the features that a node's release supports, and `needs` lists those that it
+// requires of other nodes. `clusterIdentity` is a random id that is chosen when the cluster first
+// starts.
+
 import { hexOf } from '../../core/bytes.js';
 import { KvError, type ErrorCode } from '../../core/errors.js';
 import type { Member } from '../../core/cluster/placement.js';
@@ -6,7 +14,10 @@ import { membersFromWire } from './codec.js';
 import { hexToWire, PROTOCOLS, type v1 } from './messages.js';
 import { whyTooOld } from '../../core/cluster/features.js';
 
-/** A node's greeting. The object is reused, so what can change is a getter. */
+/**
+ * Builds a node's hello. The object is reused for every reconnect, so fields that can change are
+ * getters.
+ */
 export function helloOfNode(
   nodeId: string,
   facts: ClusterFacts,
@@ -38,7 +49,7 @@ export function helloOfClient(clusterIdentity = (): string => ''): v1.Hello.$Pro
   };
 }
 
-/** Checks a greeting. Returns the reason to refuse it, or undefined. */
+/** Checks a hello on the receiving node. Returns the error that refuses it, or undefined. */
 export function checkHello(
   hello: v1.Hello,
   nodeId: string,
@@ -61,7 +72,7 @@ export function checkHello(
     const why = `${ours} belongs to another cluster than ${who}, though both are called "${facts.clusterName}"`;
     return refuse('WRONG_CLUSTER', `${why} (${own} here, ${identity} there)`);
   }
-  // Clients store nothing, so they need not know what is finalized.
+  // Clients store no data, so they need not support the features that the cluster has finalized.
   if (hello.nodeId === '') return undefined;
   const tooOld =
     whyTooOld(hello.nodeId, hello.knows, facts.needs ?? []) ??
@@ -69,7 +80,7 @@ export function checkHello(
   return tooOld === undefined ? undefined : refuse('INCOMPATIBLE', tooOld);
 }
 
-/** Checks the answer to a greeting. Returns the reason to refuse it, or undefined. */
+/** Checks a welcome on the client. Returns the error that refuses it, or undefined. */
 export function checkWelcome(
   welcome: v1.Welcome.$Properties,
   endpoint: string,
@@ -97,7 +108,7 @@ function rangeText(protocols: Protocols): string {
   return [...new Set(rangeOf(protocols))].join(' to ');
 }
 
-/** Lists how two clusters differ, to help find the wrong configuration. */
+/** Describes how two clusters differ, to help the operator find the wrong configuration. */
 function differenceOf(hello: v1.Hello, facts: ClusterFacts): string {
   const differences: string[] = [];
   if (hello.clusterName !== '' && hello.clusterName !== facts.clusterName) {

@@ -1,3 +1,7 @@
+// Protobuf conversions for LINEARIZABLE writes in the unary gRPC API. Such a write has one of three
+// results: `applied`, `lost` (its compare-and-set condition failed), or `never` (it has not taken
+// effect and never will).
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
@@ -10,7 +14,10 @@ import { v1 } from './messages.js';
 
 const { Result } = v1.OutcomeResponse;
 
-/** In the coordinator's format; empty if the call expects nothing. Throws INVALID_ARGUMENT. */
+/**
+ * Converts a compare-and-set condition to the coordinator's binary format. Returns empty bytes if
+ * there is no condition. Throws INVALID_ARGUMENT if it is malformed.
+ */
 export function expectationFromWire(
   expect: v1.Expectation.$Properties | null | undefined,
 ): Uint8Array {
@@ -25,7 +32,10 @@ export function expectationFromWire(
   throw invalidArgument('expect', 'must have a version, a value, or absent = true');
 }
 
-/** The answer to a LINEARIZABLE write with the version `id`. */
+/**
+ * Builds the response to a LINEARIZABLE write. `id` is the write's version, which is also its
+ * request id.
+ */
 export function linearToReply(id: Version, answer: NodeAnswer): v1.PutResponse.$Properties {
   const { result, record, receipt } = answer;
   const told = { requestId: versionToWire(id), receipt: receiptOrNull(receipt) };
@@ -40,6 +50,7 @@ export function linearToReply(id: Version, answer: NodeAnswer): v1.PutResponse.$
     : { ...told, ...versionField(answer) };
 }
 
+/** Builds the response to a query for the outcome of an earlier write. */
 export function outcomeToReply(answer: NodeAnswer): v1.OutcomeResponse.$Properties {
   switch (answer.result) {
     case ANSWERED.applied:
@@ -48,7 +59,7 @@ export function outcomeToReply(answer: NodeAnswer): v1.OutcomeResponse.$Properti
       return { result: Result.LOST, ...versionField(answer) };
     case ANSWERED.never:
       return { result: Result.NEVER };
-    // The outcome of an addition is reported as `applied`, so `added` cannot come here.
+    // An outcome query reports an atomic add as `applied`, so `added` cannot occur here.
     case ANSWERED.added:
     case undefined:
     default:

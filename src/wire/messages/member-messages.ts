@@ -1,3 +1,7 @@
+// Validation schemas and codecs for the two RPCs with which nodes agree on the member list:
+// `member-list` exchanges lists, and `list-vote` is a Paxos vote on the next one. The field names
+// are part of the wire format.
+
 import * as v from 'valibot';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { invalidArgument } from '../../core/errors.js';
@@ -9,6 +13,7 @@ import { decodeBody } from './range-codec.js';
 const count = v.pipe(v.number(), v.safeInteger(), v.minValue(0));
 const text = v.pipe(v.string(), v.maxLength(1_024));
 const ids = v.array(text);
+/** For each partition, the version of the list in which its replicas last changed. */
 const moved = v.pipe(v.array(count), v.length(PARTITIONS));
 const roster = {
   members: v.pipe(
@@ -19,6 +24,12 @@ const roster = {
   ),
   replication: v.pipe(count, v.minValue(1), v.maxValue(MAX_REPLICATION)),
 };
+/**
+ * A member list. `absent` nodes were declared dead for the current change, and `lost` nodes were
+ * given up by a rescue (a forced change without a majority). `next` is a planned membership.
+ * `before` is the previous one, while a change is being completed. `standIns` substitute for former
+ * replicas that are all lost.
+ */
 const list = v.optional(
   v.object({
     ...roster,
@@ -33,8 +44,14 @@ const list = v.optional(
     ),
   }),
 );
+/** The fields that every request and response has. */
 const news = { clusterIdentity: text, version: count, list };
 const kind = v.literal('reply');
+/**
+ * A node's progress in a membership change. `places` is the state of each partition, and `obstacle`
+ * is what blocks the node. `held` and `copied` count its records in the partitions that it has and
+ * in those that it is gaining.
+ */
 const report = v.object({
   places: v.array(v.picklist(PARTITION_STATES)),
   obstacle: v.string(),
@@ -47,10 +64,11 @@ const report = v.object({
 });
 
 const votes = v.optional(v.object({ promised: text, accepted: text, proposal: list }));
+/** `knock` is the address of a sender that is not a member, and is waiting to be added. */
 const listRequest = jsonReader<RpcRequest<'member-list'>>({ ...news, knock: v.optional(text) });
 const toWire = (message: object) => ({ json: JSON.stringify(message) });
 
-/** The rows of rpc-codecs.ts for the member list. Both travel as JSON. */
+/** The entries for these RPCs in the codec table of rpc-codecs.ts. Both are sent as JSON. */
 export const MEMBER_CODECS = {
   'member-list': {
     field: 'memberList',
@@ -70,7 +88,9 @@ export const MEMBER_CODECS = {
 
 type JsonReader<T> = (message: { json: string }) => T;
 
-/** Checks the known fields, and keeps all others. */
+/**
+ * Returns a decoder that validates the known fields, and preserves any that a later release adds.
+ */
 function jsonReader<T>(fields: v.ObjectEntries): JsonReader<T> {
   const schema = v.object(fields);
   return ({ json }) => {

@@ -1,6 +1,8 @@
+// The protobuf encoding of OTLP, which a node uses to export traces to an OpenTelemetry collector.
+
 import protobuf from 'protobufjs-8';
 
-/** The fields of OpenTelemetry's trace service that nodes use, named as in its JSON. */
+/** The subset of the OTLP trace schema that nodes use. Field names match OTLP's JSON encoding. */
 const { root } = protobuf.parse(`syntax = "proto3";
   message Request { repeated ResourceSpans resourceSpans = 1; }
   message ResourceSpans { Resource resource = 1; repeated ScopeSpans scopeSpans = 2; }
@@ -18,7 +20,10 @@ const { root } = protobuf.parse(`syntax = "proto3";
   message Response { PartialSuccess partialSuccess = 1; }
   message PartialSuccess { int64 rejectedSpans = 1; string errorMessage = 2; }`);
 
-/** How requests to a collector are written, and its answers read. */
+/**
+ * Encodes export requests and decodes the collector's responses. `type` is the content type, and
+ * `id` converts a hexadecimal trace or span id.
+ */
 export const PROTOBUF_ENCODING = {
   type: 'application/x-protobuf',
   id: (hex: string): unknown => Buffer.from(hex, 'hex'),

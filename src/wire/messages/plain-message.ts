@@ -3,12 +3,13 @@ import { receiptFromWire, versionFromWire } from './codec.js';
 import { v1 } from './messages.js';
 
 /**
- * A generated message as plain data with all its fields. `Except` replaces those that are optional,
- * or have a narrower type than protobuf can express.
+ * The type of a generated protobuf message as a plain, read-only object with all its fields.
+ * `Except` overrides the fields that are optional, or that have a narrower type than protobuf can
+ * express.
  *
- * A later release may send a word, such as the state of a node, that such a type lacks. It is passed
- * on, because an operator needs a report most during an upgrade. So code may compare and show such
- * words, but must not assume that it knows them all.
+ * A later release may send a string, such as a node state, that the narrower type does not list. It
+ * is passed through, because operators need reports most during an upgrade. So code may compare and
+ * display such strings, but must not assume that it knows them all.
  */
 export type Plain<Message, Except = object> = Readonly<Except> & {
   readonly [Name in Exclude<keyof Message, keyof Except | `${'$' | '_'}${string}`>]: PlainField<
@@ -23,9 +24,9 @@ type PlainField<T> = T extends string | number | boolean | Uint8Array
     : Plain<T>;
 
 /**
- * A decoded message as plain data, for types that have the same fields as their message. Decoded
- * messages inherit the fields that were not sent, so JSON and spreading would lose every 0.
- * Nested messages and optional fields that were not sent are left out, and so is an expiry of 0.
+ * Converts a decoded message to a plain object. A decoded message inherits the defaults of fields
+ * that were not sent from its prototype, so JSON serialization and spreading would lose every 0.
+ * Nested messages and optional fields that were not sent are omitted, and so is an expiry of 0.
  */
 export function plainMessage(decoded: unknown): unknown {
   if (Array.isArray(decoded)) return decoded.map(plainMessage);
@@ -33,7 +34,7 @@ export function plainMessage(decoded: unknown): unknown {
     return decoded;
   if (decoded instanceof v1.Version) return versionFromWire(decoded, 'version');
   if (decoded instanceof v1.Receipt) return receiptFromWire(decoded);
-  // The prototype comes first, so that the fields have the order of the proto file.
+  // Visit the prototype first, so that the fields are in the order of the proto file.
   const plain: Record<string, unknown> = {};
   for (const fields of [Reflect.getPrototypeOf(decoded) ?? {}, decoded]) {
     for (const name of Object.keys(fields)) {

@@ -1,7 +1,10 @@
 /**
- * Writes fields of protobuf messages, for messages that are encoded by hand. A field with its
- * default value is left out. A tag combines the field's number and wire type in one byte, so it
- * must be one of the fields 1 to 15.
+ * Helpers for the protobuf messages that are encoded by hand for speed. The `*Size` functions
+ * return a field's encoded size. The `put*` functions write a field at an offset, and return the
+ * offset after it.
+ *
+ * A field that has its default value is omitted. A tag holds the field number and wire type in one
+ * byte, so only fields 1 to 15 are supported.
  */
 
 /** Shorter data is copied byte by byte, which is faster than calling `set`. */
@@ -13,12 +16,12 @@ export function numberSize(value: number | null | undefined): number {
   return value ? 1 + varintSize(value) : 0;
 }
 
-/** `bytes` may be any object that knows its length. */
+/** `bytes` may be any object that has a length. */
 export function bytesSize(bytes: { readonly length: number } | null | undefined): number {
   return bytes && bytes.length > 0 ? elementSize(bytes) : 0;
 }
 
-/** The size of one element of a repeated field. It is written even if it is empty. */
+/** Returns the size of one element of a repeated field, which is written even if it is empty. */
 export function elementSize(bytes: { readonly length: number }): number {
   return 1 + varintSize(bytes.length) + bytes.length;
 }
@@ -54,7 +57,7 @@ export function putElement(out: Uint8Array, at: number, tag: number, bytes: Uint
   return start + bytes.length;
 }
 
-/** For numbers up to 2^53. Seven bits a byte, the lowest first. */
+/** Writes a number of up to 2^53 as a varint: seven bits per byte, least significant first. */
 export function putVarint(out: Uint8Array, start: number, value: number): number {
   let at = start;
   let rest = value;

@@ -1,20 +1,23 @@
+// The protobufjs runtime that the generated message classes use. It decodes 64-bit integers as
+// numbers, without changing any protobufjs state that the application shares.
+
 import protobuf from 'protobufjs-8/minimal.js';
 
 /**
- * The type that protobufjs declares for 64-bit fields. They are numbers here, which it allows only
- * for generated code.
+ * The return type that protobufjs declares for 64-bit fields. The reader below returns numbers,
+ * which protobufjs allows only for generated code, so it casts them to this type.
  */
 type Declared = ReturnType<protobuf.Reader['uint64']>;
 
 const MAX_VARINT_BYTES = 10;
 
 /**
- * Reads 64-bit fields as numbers. All our fields stay below 2^53, so they are exact. uint64 and
- * sint64 are the only 64-bit types in use.
+ * Reads 64-bit fields as numbers. All of Quorate's fields stay below 2^53, so the numbers are
+ * exact. uint64 and sint64 are the only 64-bit types in use.
  *
- * protobufjs returns objects instead if it finds the package `long`. It has a switch for that, but
- * for the whole process, and the application may decode its own messages. So the switch is left
- * alone.
+ * By default, protobufjs returns objects if the package `long` is installed. Its setting for that
+ * affects the whole process, including any messages that the application decodes, so it is not
+ * used.
  */
 class NumberReader extends protobuf.Reader {
   static override create(bytes: Uint8Array): NumberReader {
@@ -27,6 +30,7 @@ class NumberReader extends protobuf.Reader {
 
   override sint64(): Declared {
     const value = this.#varint();
+    // ZigZag decoding: even values are non-negative, and odd values are negative.
     return (value % 2 === 0 ? value / 2 : -(value + 1) / 2) as unknown as Declared;
   }
 
@@ -45,8 +49,8 @@ class NumberReader extends protobuf.Reader {
 }
 
 /**
- * The runtime of the generated code (pbjs --dependency): protobufjs, without the state that it
- * shares in the process.
+ * A copy of protobufjs without its process-wide state. The generated code imports it through `pbjs
+ * --dependency`.
  */
 const runtime = { ...protobuf, Reader: NumberReader, roots: {} };
 runtime.util = Object.create(protobuf.util, { Long: { value: null } }) as never;

@@ -1,3 +1,8 @@
+// Encodes and decodes the requests that return a page of records from a key range: scans, snapshot
+// reads, watch polls and lock waits. They share the protobuf messages `RangeRequest` and
+// `RangePage`. A node page goes from a coordinator to the SDK, and a replica page from a replica to
+// a coordinator.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, messageOf } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
@@ -21,7 +26,7 @@ import { v1 } from './messages.js';
 import { bytesSize, elementSize, putBytes, putElement } from './protobuf-fields.js';
 import { requirePartitions } from './rpc-fields.js';
 
-// Field numbers and wire types of RangePage.
+// The protobuf tags of the fields of `RangePage`: field number × 8 + wire type.
 const KEYS_TAG = 10;
 const RECORDS_TAG = 18;
 const SCANNED_TO_TAG = 26;
@@ -29,7 +34,10 @@ const CORRUPT_TAG = 34;
 const TOKEN_TAG = 42;
 const DIGEST_TAG = 50;
 
-/** Index: the number on the wire. */
+/**
+ * The snapshot operations, indexed by their number on the wire: read a page, hold the snapshot, or
+ * release it.
+ */
 const STEPS = ['page', 'hold', 'let-go'] as const;
 
 const NO_KEYS: readonly Uint8Array[] = [];
@@ -42,14 +50,17 @@ export const PAGE_CALLS: Readonly<Record<PageRequest['kind'], v1.CallKind>> = {
   'lock-wait': v1.CallKind.CALL_CHANGES,
 };
 
-/** The body of the call. Level, zone, timeout and trace parent are fields of the call itself. */
+/**
+ * Encodes the call's body. The consistency level, zone, timeout and trace parent are fields of the
+ * call itself.
+ */
 export function encodePageRequest(request: PageRequest): Uint8Array {
   const fields =
     request.kind === 'snapshot' ? { ...request, step: STEPS.indexOf(request.step) } : request;
   return v1.RangeRequest.encode(fields).finish();
 }
 
-/** Throws INVALID_ARGUMENT naming what is wrong. */
+/** Throws INVALID_ARGUMENT, naming the invalid field. */
 export function decodePageRequest(call: v1.Call): PageRequest {
   const level = requireConsistency(call.consistency);
   const traceparent = requireLength(call.traceparent, TRACEPARENT_BYTES, 'traceparent');
@@ -78,7 +89,10 @@ export function decodePageRequest(call: v1.Call): PageRequest {
   return request.countOnly ? { ...scan, countOnly: true } : scan;
 }
 
-/** A decoded message inherits its default values, so a spread of it would lose them. */
+/**
+ * Copies the fields explicitly. A decoded message inherits its default values, so a spread would
+ * lose them.
+ */
 function plainUpdateOf({
   id,
   sequence,
@@ -90,7 +104,10 @@ function plainUpdateOf({
   return { id, sequence, position, added, removed, interrupt };
 }
 
-/** On the wire, waiting for a lock is a request for changes whose token is a ticket. */
+/**
+ * Decodes a watch poll. On the wire, a wait for a lock is the same request, except that its token
+ * is a lock ticket.
+ */
 export function changesFromWire(
   range: RangeCall,
   { fromNow, waitMs, partitions }: v1.RangeRequest | v1.ChangesRequest,
@@ -104,7 +121,7 @@ export function encodeReplicaScan(scan: ReplicaScan): Uint8Array {
   return v1.RangeRequest.encode(scan as v1.RangeRequest.$Properties).finish();
 }
 
-/** Throws INVALID_ARGUMENT naming what is wrong. */
+/** Throws INVALID_ARGUMENT, naming the invalid field. */
 export function decodeReplicaScan(body: Uint8Array, placementVersion: number): ReplicaScan {
   const request = decodeBody(() => v1.RangeRequest.decode(body), 'RangeRequest');
   requirePartitions(request.partitions);
@@ -124,7 +141,7 @@ export function nodePageBody(page: NodePage): Body {
   return new PageBody(entries, NO_BYTES, NO_KEYS, token, NO_BYTES, rest);
 }
 
-/** Throws INVALID_ARGUMENT for a page that no node writes. The bytes are views of `body`. */
+/** Throws INVALID_ARGUMENT if the page is malformed. The returned bytes are views into `body`. */
 export function decodeNodePage(body: Uint8Array): NodePage {
   const page = decodeBody(() => v1.RangePage.decode(new FrameReader(body)), 'RangePage');
   const { token, reset, resolvedMs } = page;
@@ -153,7 +170,7 @@ function snapshotFields({
     : v1.RangePage.encode({ momentMs, holders: [...holders] }).finish();
 }
 
-/** Throws INVALID_ARGUMENT for a page that no node writes. The bytes are views of `body`. */
+/** Throws INVALID_ARGUMENT if the page is malformed. The returned bytes are views into `body`. */
 export function decodeReplicaPage(body: Uint8Array): ReplicaPage {
   const page = decodeBody(() => v1.RangePage.decode(new FrameReader(body)), 'RangePage');
   const digest = requireLength(page.digest, DIGEST_BYTES, 'page.digest');
@@ -167,7 +184,10 @@ export function decodeReplicaPage(body: Uint8Array): ReplicaPage {
   };
 }
 
-/** Runs a generated decoder. Its errors become INVALID_ARGUMENT with the name of the message. */
+/**
+ * Runs a generated decoder, and converts its errors to INVALID_ARGUMENT with the message type's
+ * name.
+ */
 export function decodeBody<T>(decode: () => T, message: string): T {
   try {
     return decode();
@@ -179,7 +199,10 @@ export function decodeBody<T>(decode: () => T, message: string): T {
   }
 }
 
-/** Writes the bytes of the generated encoder, but faster: a RangePage has thousands of fields. */
+/**
+ * Encodes a `RangePage` by hand. The output equals the generated encoder's, but is produced faster,
+ * which matters because a page has thousands of fields.
+ */
 class PageBody implements Body {
   readonly length: number;
 
@@ -189,7 +212,7 @@ class PageBody implements Body {
     private readonly corrupt: readonly Uint8Array[],
     private readonly token: Uint8Array,
     private readonly digest: Uint8Array,
-    /** The further fields, encoded. */
+    /** The remaining fields, already encoded. */
     private readonly rest: Uint8Array,
   ) {
     let length = bytesSize(scannedTo) + bytesSize(token) + bytesSize(digest) + rest.length;

@@ -5,9 +5,14 @@ import type { Features } from '../../core/cluster/features.js';
 import type { MemberChangeReport } from '../../io/messages/member-rpcs.js';
 import { plainMessage, type Plain } from './plain-message.js';
 
-// What operators are told. The proto file says what the fields mean.
+// The types of the reports that a node sends to operator tools: status, repair, verification, load,
+// traces and key explanations. `Plain<Message, Overrides>` is a protobuf message as a plain object,
+// with narrower types for some fields. proto/quorate.proto documents the fields.
 
-/** Every state of a node, in the order in which metrics list them. */
+/**
+ * All node states, in the order in which metrics list them. A `quarantined` node has a wrong clock,
+ * and a `refilling` node is being rebuilt after losing its data.
+ */
 export const NODE_STATES = [
   'serving',
   'quarantined',
@@ -18,12 +23,16 @@ export const NODE_STATES = [
   'removed',
 ] as const;
 
+/** The progress of a planned stop, as announced by `kvctl prepare-stop`. */
 export const STOP_INTENTS = ['none', 'waiting', 'stopping'] as const;
 export type StopIntent = (typeof STOP_INTENTS)[number];
-/** Announces the stop of another member. Releases before 0.7.0 refuse it, and change nothing. */
+/**
+ * The intent that announces another member's stop. Releases before 0.7.0 reject it without any
+ * effect.
+ */
 export const PEER_STOPPING = 'peer-stopping';
 
-/** The optional parts are absent for nodes of earlier releases. */
+/** A node's status. Nodes of earlier releases omit the optional sections. */
 export type NodeStatusReport = Plain<
   v1.NodeStatus,
   {
@@ -33,9 +42,9 @@ export type NodeStatusReport = Plain<
     peers: readonly PeerStatusReport[];
     repair: RepairStatusReport;
     members: readonly BeliefReport[];
-    /** Undefined while the contents are not known. */
+    /** Undefined while the node does not know what its store contains. */
     contents: ContentsReport | undefined;
-    /** `pending`: what waits for `kvctl cluster finalize`. */
+    /** `pending` lists the features that are waiting for `kvctl cluster finalize`. */
     upgrade?: Features & { readonly pending: readonly string[] };
     transactions?: Plain<v1.TransactionsStatus>;
     snapshots?: Plain<v1.SnapshotsStatus>;
@@ -52,6 +61,7 @@ export type PeerStatusReport = Plain<
   v1.PeerStatus,
   { state: 'connected' | 'connecting' | 'tripped' | 'refused' }
 >;
+/** A member's status according to gossip. */
 export type BeliefReport = Plain<v1.MemberBelief, { status: 'alive' | 'suspect' | 'dead' }>;
 export type ContentsReport = Plain<v1.StoreContents, { liveBytes?: number; deadBytes?: number }>;
 export type HintsReport = Plain<v1.HintsStatus>;
@@ -65,6 +75,9 @@ export type IgnoredSetting = Plain<v1.IgnoredSetting>;
 export type StatusAsked = Partial<Plain<v1.StatusRequest>>;
 
 export type RepairStatusReport = Plain<v1.RepairStatus, { rounds: readonly RoundReport[] }>;
+/**
+ * The last anti-entropy comparison with one peer. `mended` means that differences were repaired.
+ */
 export type RoundReport = Plain<
   v1.RepairRound,
   { result: 'never' | 'equal' | 'mended' | 'incomplete' }
@@ -95,7 +108,7 @@ export type Span = Plain<
   }
 >;
 
-/** What every replica of a key holds, and which record wins. */
+/** What each replica of a key stores, and which record wins. */
 export type ExplainReport = Plain<
   Omit<v1.ExplainResponse, 'local'>,
   { replicas: readonly ExplainedReplica[] }

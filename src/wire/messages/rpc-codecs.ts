@@ -1,3 +1,10 @@
+// Encodes and validates the background RPCs between nodes, with one entry in `CODECS` for each
+// kind. `io/messages/peer-rpcs.ts` documents what each RPC does. On the wire, a request is an `Ask`
+// message, and its response is an `AskReply`.
+//
+// The proto file uses older names: `fence` is the tombstone GC horizon, `life` is an incarnation
+// (an id that changes when a node loses writes), and `owe` stores hints.
+
 import { hexOf } from '../../core/bytes.js';
 import { CLUSTER_IDENTITY_BYTES, IDENTITY_BALLOT_BYTES } from '../../core/cluster/votes.js';
 import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
@@ -52,25 +59,29 @@ import { decodeBody } from './range-codec.js';
 /** The maximum number of keys in one `store-hints` request. */
 const MAX_HINTED = 16_384;
 
-/** Index: the number on the wire. */
+/** Replica states, indexed by their number on the wire. */
 const STATES: readonly ReplicaState[] = ['serving', 'waiting', 'refilling'];
 
 export type DecodedRpc = { readonly [K in RpcKind]: { kind: K; request: RpcRequest<K> } }[RpcKind];
 
 /**
- * Each `message` has the type of the field. Decoders throw INVALID_ARGUMENT with the field that is
- * out of bounds, or does not fit the request.
+ * Converts one kind of RPC. Each `message` parameter has the protobuf type of `field`. Decoders
+ * throw INVALID_ARGUMENT, naming the field that is out of range or does not match the request.
  */
 interface Codec<K extends RpcKind> {
-  /** The field of this kind in the oneof of the messages Ask and AskReply. */
+  /** This kind's field in the oneof of the messages `Ask` and `AskReply`. */
   readonly field: NonNullable<v1.Ask['ask']>;
-  /** Not needed if the request has the fields of its message. The same goes for `replyToWire`. */
+  /**
+   * May be omitted if the request has the same fields as its message. The same applies to the
+   * response encoder.
+   */
   readonly toWire?: (request: RpcRequest<K>) => object;
   readonly fromWire: (message: never, from: string) => RpcBody<K>;
   readonly replyToWire?: (reply: RpcReply<K>) => object;
   readonly replyFromWire: (message: never, request: RpcRequest<K>) => RpcReply<K>;
 }
 
+/** The decoder for RPCs whose response carries no data. */
 const NO_REPLY = { replyFromWire: () => DONE };
 
 const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
@@ -99,7 +110,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       kind: 'reply',
       ...introducedFromWire(reply),
       ...(reply.listVersion > 0 && { listVersion: reply.listVersion }),
-      // A state of a later release counts as the one in which a node is trusted least.
+      // An unknown state from a later release is treated as the least trusted one.
       state: STATES[reply.state] ?? 'refilling',
     }),
   },
@@ -117,6 +128,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     replyToWire: ({ horizons }): v1.FencesReply.$Properties => ({ fences: horizons }),
     replyFromWire: ({ fences }: v1.FencesReply, { partitions }) => ({
       kind: 'reply',
+      // Each partition has three horizons: promised, sealed and committed.
       horizons: requireBytes(fences, 3 * HORIZON_BYTES * countPartitions(partitions), 'fences'),
     }),
   },
@@ -190,6 +202,8 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       wide,
     }),
     replyFromWire: ({ digests, promised, committed }: v1.SegmentsReply, { groups, wide }) => {
+      // A request without groups returns a digest per group, and otherwise one per segment (hash
+      // tree leaf).
       const count = groups.length === 0 ? GROUPS : groups.length * SEGMENTS_PER_GROUP;
       const bytes = count * digestBytes(wide);
       return {
@@ -313,18 +327,19 @@ const KIND_OF_FIELD = new Map<string | undefined, RpcKind>(
   Object.entries(CODECS).map(([kind, { field }]) => [field, kind as RpcKind]),
 );
 
-/** Encodes a request. It does not name the sender, whom the other side knows from the greeting. */
+/** Encodes a request. It omits the sender, which the receiver knows from the handshake. */
 export function encodeRpc<K extends RpcKind>(kind: K, request: RpcRequest<K>): Uint8Array {
   const { field, toWire } = CODECS[kind];
   const { placementVersion = 1 } = request as Partial<PlacedRpc>;
-  // Version 1 is left out: release 0.1.0 has no other, and does not send the field.
+  // Placement version 1 is omitted, as in release 0.1.0, which has no other version and never sends
+  // the field.
   const version = placementVersion !== 1 && { placementVersion };
   return v1.Ask.encode({ [field]: toWire?.(request) ?? request, ...version }).finish();
 }
 
 /**
- * Decodes a request from the node `from`. Horizons and incarnations are copies; all other bytes are
- * views of `body`. Throws NOT_SUPPORTED for a request of a later release.
+ * Decodes a request from the node `from`. Horizons and incarnations are copied, and all other bytes
+ * are views into `body`. Throws NOT_SUPPORTED for an unknown kind from a later release.
  */
 export function decodeRpc(body: Uint8Array, from: string): DecodedRpc {
   const ask = decodeBody(() => v1.Ask.decode(body), 'Ask');
@@ -342,7 +357,7 @@ export function encodeRpcReply<K extends RpcKind>(kind: K, reply: RpcReply<K>): 
   return v1.AskReply.encode({ [field]: replyToWire?.(reply) ?? reply }).finish();
 }
 
-/** Decodes the reply to a request. Copies and views are as in {@link decodeRpc}. */
+/** Decodes the response to a request. It copies the same fields as {@link decodeRpc}. */
 export function decodeRpcReply<K extends RpcKind>(
   kind: K,
   request: RpcRequest<K>,
@@ -354,7 +369,10 @@ export function decodeRpcReply<K extends RpcKind>(
   return replyFromWire(message as never, request);
 }
 
-/** What both an introduction and its reply say. */
+/**
+ * Encodes the fields that the `introduce` request and its response share. `remembers` is what the
+ * sender last knew of the receiver.
+ */
 function introducedToWire(node: Introduced) {
   return {
     self: { incarnation: node.incarnation, commitCounter: node.commitCounter },
@@ -388,13 +406,13 @@ function keysFromWire(reply: v1.KeysReply, { segments }: RpcRequest<'keys'>): Ke
   return { kind: 'reply', keys, headers, corrupt, listed, committed };
 }
 
-/** Cuts the bytes into `count` views of equal length. */
+/** Splits the bytes into `count` views of `rowBytes` each. Throws if the length does not match. */
 function requireRows(bytes: Uint8Array, count: number, each: number, field: string): Uint8Array[] {
   requireBytes(bytes, count * each, field);
   return Array.from({ length: count }, (_, i) => bytes.subarray(i * each, (i + 1) * each));
 }
 
-/** The proto calls a horizon a fence. */
+/** Copies `horizon` to `fence`, which is its name in the proto file. */
 function horizonToWire<T extends RpcBody<'promise-horizon'>>(
   request: T,
 ): T & { fence: Uint8Array } {
@@ -408,11 +426,13 @@ function horizonFromWire({ partition, fence }: Pick<v1.FenceRequest, 'partition'
   };
 }
 
+/** Decodes a request that commits or releases a promised horizon. */
 function endOfPromiseFromWire(request: v1.SettleFence): RpcBody<'commit-horizon'> {
   const horizon = horizonFromWire(request);
   return { ...horizon, promised: requireSmall(request.promised, HORIZON_BYTES, 'promised') };
 }
 
+/** Requires valid indexes of segment groups in the hash tree, in strictly ascending order. */
 function requireGroups(groups: Uint8Array): Uint8Array {
   for (let i = 0; i < groups.length; i++) {
     const group = requireBelow(groups[i] as number, GROUPS, `groups[${i}]`);

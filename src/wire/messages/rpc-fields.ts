@@ -1,3 +1,8 @@
+// Validates and converts the fields of messages between nodes. Each `require*` function returns the
+// valid value, or throws INVALID_ARGUMENT with the field's name. An incarnation is an id that a
+// node changes when it loses writes. A horizon is the version up to which tombstones may be
+// dropped.
+
 import { hexOf, NO_BYTES } from '../../core/bytes.js';
 import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import { invalidArgument } from '../../core/errors.js';
@@ -11,35 +16,38 @@ import type { v1 } from './messages.js';
 import type { Features } from '../../core/cluster/features.js';
 import { requireAtMost } from './codec.js';
 
-/** Length of the random id that a node draws at each start. */
+/** The length of the random id that a node generates each time it starts. */
 export const START_BYTES = 8;
 
-/** More than any cluster has, and few enough for one frame. */
+/**
+ * The limit on gossip updates per message: more than any cluster needs, and few enough for one
+ * frame.
+ */
 const MAX_RUMOURS = 4_096;
 /** Longer than any node id or `host:port`. */
 const MAX_NAME_CHARACTERS = 300;
 
-/** Returns the bytes if their length is right. Throws INVALID_ARGUMENT with the field's name. */
+/** Requires exactly `length` bytes. */
 export function requireBytes(bytes: Uint8Array, length: number, field: string): Uint8Array {
   if (bytes.length === length) return bytes;
   throw invalidArgument(field, `${bytes.length} bytes, it must be ${length}`);
 }
 
 /**
- * As {@link requireBytes}, but returns a copy. Horizons and incarnations are kept for long, and a
- * view would keep the whole frame in memory.
+ * Like {@link requireBytes}, but returns a copy. Horizons and incarnations are retained for a long
+ * time, and a view would keep the whole network frame in memory.
  */
 export function requireSmall(bytes: Uint8Array, length: number, field: string): Uint8Array {
   return new Uint8Array(requireBytes(bytes, length, field));
 }
 
-/** A copy of the horizon; empty if there is none. */
+/** Returns a copy of the horizon, which is empty if there is none. */
 export function requireHorizon(bytes: Uint8Array, field: string): Uint8Array {
   if (bytes.length === 0 || bytes.length === HORIZON_BYTES) return new Uint8Array(bytes);
   throw invalidArgument(field, `${bytes.length} bytes, it must be ${HORIZON_BYTES}, or 0 for none`);
 }
 
-/** The bytes in hexadecimal; an empty string if there are none. */
+/** Returns the bytes in hexadecimal, or an empty string if there are none. */
 export function hexFromWire(bytes: Uint8Array, length: number, field: string): string {
   if (bytes.length !== 0) requireBytes(bytes, length, field);
   return hexOf(bytes);
@@ -58,13 +66,13 @@ export function requireBelow(number: number, bound: number, field: string): numb
   throw invalidArgument(field, `${number}, it must be below ${bound}`);
 }
 
-/** A 64-bit number that JavaScript represents exactly. */
+/** Requires a 64-bit number that JavaScript can represent exactly. */
 export function requireCount(number: number, field: string): number {
   requireAtMost(number, Number.MAX_SAFE_INTEGER, field);
   return number;
 }
 
-/** A node id or an address. */
+/** Requires a plausible length for a node id or an address. */
 export function requireName(name: string, field: string): string {
   if (name.length >= 1 && name.length <= MAX_NAME_CHARACTERS) return name;
   throw invalidArgument(
@@ -87,7 +95,10 @@ export function progressFromWire(
   };
 }
 
-/** The incarnations in a frame, if it names any. Copies, because they are kept for long. */
+/**
+ * Returns copies of the incarnations in a frame, or undefined if it has none. They are the sender's
+ * own, and those that it knows of other nodes.
+ */
 export function incarnationsFromWire({
   incarnation,
   known,
@@ -106,14 +117,16 @@ export function incarnationsFromWire({
   };
 }
 
-/** Index: the number on the wire. */
+/** Gossip statuses, indexed by their number on the wire. */
 const STATUSES: readonly MemberStatus[] = ['alive', 'suspect', 'dead'];
 
 export function rumoursToWire(rumours: readonly Rumour[]): v1.Rumour.$Properties[] {
   return rumours.map((rumour) => ({ ...rumour, status: STATUSES.indexOf(rumour.status) }));
 }
 
-/** Throws INVALID_ARGUMENT with the part of `field` that is out of bounds. */
+/**
+ * Decodes gossip updates. Throws INVALID_ARGUMENT, naming the part of `field` that is out of range.
+ */
 export function rumoursFromWire(
   rumours: readonly v1.Rumour.$Properties[],
   field: string,
@@ -122,7 +135,7 @@ export function rumoursFromWire(
   return rumours.flatMap((rumour, index) => {
     const at = `${field}[${index}]`;
     const status = STATUSES[rumour.status ?? 0];
-    // A status of a later release must not fail the ping, or its sender would look dead.
+    // Skip a status from a later release. Failing the ping would make its sender appear dead.
     if (status === undefined) return [];
     return {
       nodeId: requireName(rumour.nodeId ?? '', `${at}.node_id`),
@@ -133,10 +146,12 @@ export function rumoursFromWire(
   });
 }
 
-/** Names are kept in memory and shown in logs, so their number is bounded. */
+/** Feature names are kept in memory and shown in logs, so their number is limited. */
 const MAX_FEATURES = 256;
 
-/** Throws INVALID_ARGUMENT with the field that is out of bounds. */
+/**
+ * Decodes the features that a node supports (`knows`), requires (`needs`) and may use (`final`).
+ */
 export function featuresFromWire({ knows, needs, final }: v1.Features.$Properties): Features {
   return {
     knows: requireNames(knows ?? [], 'knows'),

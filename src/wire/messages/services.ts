@@ -1,9 +1,11 @@
+// The gRPC service definitions for `proto/quorate.proto`, shared by the server and the clients.
+
 import type { MethodDefinition } from '@grpc/grpc-js';
 import { v1 } from './messages.js';
 
 /**
- * The services of `proto/quorate.proto` for grpc-js. gRPC passes messages on as bytes, and our own
- * code decodes them. So a malformed message gets INVALID_ARGUMENT with its name, not just INTERNAL.
+ * A method whose messages grpc-js passes through as bytes. Quorate decodes them itself, so that a
+ * malformed message fails with INVALID_ARGUMENT and the message's name, rather than with INTERNAL.
  */
 export type RawMethod = MethodDefinition<Buffer, Buffer>;
 
@@ -14,7 +16,7 @@ interface MessageType {
   decode(bytes: Uint8Array): unknown;
 }
 
-/** A method whose requests and answers are each one message of the proto file. */
+/** A unary or server-streaming method, with the protobuf classes of its request and response. */
 export interface Rpc extends RawMethod {
   readonly request: MessageType;
   readonly response: MessageType;
@@ -43,7 +45,7 @@ export function method(path: string, streams: 'no' | 'both' = 'no'): RawMethod {
   };
 }
 
-/** The serializer for messages that are encoded already. */
+/** The identity serializer, for messages that are already encoded. */
 export function asIs(bytes: Buffer): Buffer {
   return bytes;
 }
@@ -88,12 +90,15 @@ export const ADMIN_SERVICE = {
 };
 
 /**
- * The health service for writes. A node with a wrong clock or a disk that takes no writes still
- * serves reads, but no writes.
+ * The health check service name for writes. A node with a wrong clock or an unwritable disk still
+ * serves reads, but not writes.
  */
 export const WRITES_HEALTH = 'quorate.v1.Kv.writes';
 
-/** The services of the health check: the whole node, each service, and writes alone. */
+/**
+ * The service names that the health check accepts: the whole node (empty), each gRPC service, and
+ * writes.
+ */
 export const HEALTH_SERVICES = [
   '',
   'quorate.v1.Kv',
@@ -103,8 +108,9 @@ export const HEALTH_SERVICES = [
 ] as const;
 
 /**
- * Not serving while a certificate in use ends soon, or the node cannot take its identity file. It
- * stands apart from the others, because a warning must not cause an outage.
+ * The health check service name that is not serving while a certificate in use expires soon, or the
+ * node cannot load its identity file. It is separate from the others, because a warning must not
+ * cause an outage.
  */
 export const IDENTITY_HEALTH = 'quorate.v1.identity';
 

@@ -1,3 +1,7 @@
+// Converts between KvError and its two forms on the wire: numeric codes in protobuf messages, and a
+// gRPC status with `quorate-*` trailers. An error's outcome is `none` if the request had no effect,
+// and `unknown` if it may have had one.
+
 import type { IncomingHttpHeaders } from 'node:http2';
 import { bufferOf } from '../../core/bytes.js';
 import {
@@ -11,14 +15,17 @@ import type { Receipt } from '../../core/quorums/receipt.js';
 import { receiptFromWire, receiptToWire } from './codec.js';
 import { v1 } from './messages.js';
 
-/** How a gRPC call has failed. Trailers whose names end in `-bin` are in base64. */
+/** The status of a failed gRPC call. Trailers whose names end in `-bin` are in base64. */
 interface Status {
   readonly code: number;
   readonly details: string;
   readonly trailers: IncomingHttpHeaders;
 }
 
-/** From grpc/doc/statuscodes.md. grpc-js has them too, but the SDK does not load it. */
+/**
+ * The status codes of grpc/doc/statuscodes.md. grpc-js defines them too, but the SDK does not load
+ * it.
+ */
 const grpc = {
   CANCELLED: 1,
   INVALID_ARGUMENT: 3,
@@ -63,7 +70,10 @@ const CODE_OF_NUMBER = new Map(
   (Object.keys(GRPC_STATUS) as ErrorCode[]).map((code) => [codeToWire(code), code]),
 );
 
-/** The code for a status without our trailers, which comes from gRPC itself or from a proxy. */
+/**
+ * The error code for a status without Quorate's trailers, which comes from gRPC itself or from a
+ * proxy.
+ */
 const CODE_OF_GRPC: Readonly<Partial<Record<number, ErrorCode>>> = {
   [grpc.CANCELLED]: 'CANCELLED',
   [grpc.INVALID_ARGUMENT]: 'INVALID_ARGUMENT',
@@ -83,7 +93,7 @@ const TRAILER_RECEIPT = 'quorate-receipt-bin';
 const TRAILER_ADVICE = 'quorate-advice-bin';
 const TRAILER_REQUEST_ID = 'quorate-request-id';
 
-/** Status and trailers are sent as headers, whose size both sides limit. */
+/** The status and trailers are sent as HTTP/2 headers, whose size both sides limit. */
 const MAX_MESSAGE_CHARACTERS = 2_048;
 const MAX_RECEIPT_BYTES = 8_192;
 const MAX_REQUEST_ID_CHARACTERS = 2_048;
@@ -92,7 +102,7 @@ export function codeToWire(code: ErrorCode): v1.ErrorCode {
   return v1.ErrorCode[`ERROR_${code}`];
 }
 
-/** Undefined for success. Codes of newer releases become INTERNAL. */
+/** Returns undefined for success. Unknown codes from newer releases become INTERNAL. */
 export function codeFromWire(code: v1.ErrorCode): ErrorCode | undefined {
   return code === v1.ErrorCode.ERROR_NONE ? undefined : (CODE_OF_NUMBER.get(code) ?? 'INTERNAL');
 }
@@ -106,14 +116,17 @@ export function outcomeFromWire(outcome: v1.Outcome): Outcome {
   return outcome === v1.Outcome.NONE ? 'none' : 'unknown';
 }
 
-/** Anything thrown, as a KvError. Other errors are bugs, so their outcome is unknown. */
+/** Converts any thrown value to a KvError. Other errors are bugs, so their outcome is unknown. */
 export function toKvError(thrown: unknown): KvError {
   if (thrown instanceof KvError) return thrown;
   const message = messageOf(thrown);
   return new KvError('INTERNAL', message, { outcome: 'unknown', cause: thrown });
 }
 
-/** The gRPC status and trailers of an error. `node` is this node, for errors that name none. */
+/**
+ * Builds the gRPC status and trailers for an error. `node` is this node's id, for errors that name
+ * no node.
+ */
 export function statusOf(error: KvError, node: string): Status {
   const { code, receipt, advice, requestId } = error;
   const trailers: IncomingHttpHeaders = {
@@ -133,9 +146,9 @@ export function statusOf(error: KvError, node: string): Status {
 }
 
 /**
- * The inverse of {@link statusOf}. `outcome` is assumed if the other side sent none. It must be
- * `unknown` for calls that change something, because a broken connection does not show whether they
- * did.
+ * The inverse of {@link errorToStatus}. `outcome` is used if the server sent none. It must be
+ * `unknown` for calls that modify data, because a broken connection does not reveal whether they
+ * took effect.
  */
 export function errorOf(
   status: Status,
@@ -163,7 +176,10 @@ export function errorOf(
   });
 }
 
-/** A cut may leave half a surrogate pair, at which gRPC throws. The way through UTF-8 replaces it. */
+/**
+ * Truncating can split a surrogate pair, which makes gRPC throw. The round trip through UTF-8
+ * replaces the broken half.
+ */
 function shortened(text: string): string {
   return Buffer.from(text.slice(0, MAX_MESSAGE_CHARACTERS)).toString();
 }
@@ -173,7 +189,7 @@ function receiptIn(trailer: string | undefined): Receipt | undefined {
   try {
     return receiptFromWire(v1.Receipt.decode(Buffer.from(trailer, 'base64')));
   } catch {
-    // An unreadable receipt must not hide the error that it explains.
+    // A malformed receipt must not hide the error that it accompanies.
     return undefined;
   }
 }

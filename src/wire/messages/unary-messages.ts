@@ -8,11 +8,13 @@ import { v1 } from './messages.js';
 import { plainMessage, type Plain } from './plain-message.js';
 import { codeFromWire, outcomeFromWire } from './status.js';
 
-// What the unary client of service Kv takes and gives. The proto file says what the fields mean.
+// The option and result types of `UnaryClient`'s key-value methods, and their protobuf conversions.
+// `Plain<Message, Overrides>` is a protobuf message as a plain object. proto/quorate.proto
+// documents the fields.
 
 export interface UnaryLevel {
   readonly consistency?: Consistency;
-  /** For the local levels. */
+  /** The client's zone, for the zone-local consistency levels. */
   readonly zone?: string;
 }
 
@@ -22,15 +24,15 @@ export interface UnaryReadOptions extends UnaryLevel {
 }
 
 export interface UnaryWriteOptions extends UnaryLevel {
-  /** The version chosen by the caller. With the same version, a retry applies only once. */
+  /** A version chosen by the caller. A retry with the same version takes effect only once. */
   readonly version?: Version;
   readonly receipt?: boolean;
-  /** At LINEARIZABLE: a compare-and-set. */
+  /** The condition of a compare-and-set. Requires LINEARIZABLE. */
   readonly expect?: Expectation;
 }
 
 export interface UnaryPutOptions extends UnaryWriteOptions {
-  /** Counted from the version. */
+  /** The time to live, counted from the version's timestamp. */
   readonly ttlMs?: number;
 }
 
@@ -42,7 +44,7 @@ export interface UnaryBatchItem extends Pick<UnaryPutOptions, 'version' | 'ttlMs
   readonly value?: Uint8Array;
 }
 
-/** A key that was never written has no version, and a value that never expires no expiry. */
+/** A key that was never written has no version, and a value that never expires has no expiry. */
 type Held = { version?: Version; expiresAtMs?: number };
 
 export type UnaryEntry = Plain<v1.GetResponse, Held & { receipt?: Receipt }>;
@@ -60,7 +62,7 @@ export type UnaryPage = Plain<
   v1.ScanResponse,
   { entries: readonly Plain<v1.ScanEntry, Held & { version: Version }>[] }
 >;
-/** `code` is undefined if the item has succeeded. */
+/** `code` is undefined if the item succeeded. */
 type UnaryBatchResult = Plain<
   v1.BatchResult,
   Held & { code: ErrorCode | undefined; outcome: Outcome; shadowedBy?: Version }
@@ -87,7 +89,11 @@ export function writtenOf(response: v1.PutResponse): UnaryWritten {
   return written;
 }
 
-/** Index: the number on the wire. */
+/**
+ * The results of an outcome query, indexed by their number on the wire. `lost` means that the
+ * compare-and-set condition failed, `never` that the write will never take effect, and `forgotten`
+ * that the key no longer records the request.
+ */
 const RESULTS = [undefined, 'applied', 'lost', 'never', 'forgotten'] as const;
 
 export function outcomeOf(response: v1.OutcomeResponse) {

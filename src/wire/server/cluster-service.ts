@@ -1,3 +1,7 @@
+// The handlers of the two gRPC services for operators, which `kvctl` calls. `Cluster` offers
+// status, verification, repair, membership changes and diagnostics, and `Admin` injects faults. The
+// handlers validate requests, and delegate to the node through `ClusterServiceOptions`.
+
 import type { UntypedServiceImplementation } from '@grpc/grpc-js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -39,43 +43,48 @@ import { ADMIN_SERVICE, CLUSTER_SERVICE } from '../messages/services.js';
 import { handlersOf, type Answers } from './handlers.js';
 import { memberCalls, type MemberChanges } from './member-calls.js';
 
-/** This delay exceeds every deadline. To cut the network, use `drop_to` and `drop_from`. */
+/**
+ * The limit on an injected delay, which exceeds every deadline. To partition the network, use
+ * `drop_to` and `drop_from`.
+ */
 const MAX_DELAY_MS = 60_000;
 const PROGRESS_EVERY_MS = 250;
-/** How many differing keys a verification lists. */
+/** The default and maximum number of differing keys that a verification lists. */
 const DEFAULT_LISTED = 100;
 const MAX_LISTED = 10_000;
-/** A day, either way. */
+/** The limit on injected clock skew: one day in either direction. */
 const MAX_SKEW_MS = 86_400_000;
 
 export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly nodeId: string;
   readonly guard: Guard;
-  /** What the node tells whoever connects: itself and its cluster, as of now. */
+  /** Returns the node's current description of itself and its cluster, as sent in the handshake. */
   readonly welcome: () => Welcome;
   /** The version of the package. */
   readonly release: string;
-  /** Absent if the members cannot change. */
+  /** Absent if the membership cannot change. */
   readonly members?: MemberChanges;
   readonly observer?: Observations;
   readonly announcement?: StopRecord;
-  /** Absent if the node was started without --unsafe-faults. Admin then refuses all calls. */
+  /**
+   * Absent unless the node was started with --unsafe-faults. Without it, `Admin` rejects all calls.
+   */
   readonly faults?: InjectedFaults | undefined;
   readonly limits: Limits;
   readonly status: (asked: StatusAsked) => NodeStatusReport | Promise<NodeStatusReport>;
-  /** What every replica of a key holds. */
+  /** Reads a key from each of its replicas. */
   readonly copies: (key: Uint8Array, deadlineMs: number) => Promise<readonly ReplicaCopy[]>;
   readonly repairs: NodeRepairs;
-  /** Ends an upgrade. Resolves with the features that were not final before. */
+  /** Finalizes an upgrade. Resolves with the features that this call has finalized. */
   readonly finalize: (dead: readonly string[], deadlineMs: number) => Promise<string[]>;
 }
 
-/** Compares and repairs replicas. Each run goes on until it is done or `signal` fires. */
+/** Compares and repairs replicas. Each operation runs until it is done or `signal` fires. */
 export interface NodeRepairs {
   verify(run: {
     /** The maximum number of differing keys to report. */
     readonly limit: number;
-    /** A replica that does not answer within this time is not compared. */
+    /** A replica that does not respond within this time is not compared. */
     readonly timeoutMs: number;
     readonly signal: AbortSignal;
     readonly onProgress: (progress: VerifyProgressReport) => void;
@@ -85,26 +94,26 @@ export interface NodeRepairs {
     signal: AbortSignal,
     onProgress: (soFar: DiskCheckReport) => void,
   ): Promise<DiskCheckReport>;
-  /** Compares with every other node, one after the other. */
+  /** Compares this node's data with each other node's in turn, and repairs the differences. */
   repair(run: {
     readonly signal: AbortSignal;
     readonly onProgress: (progress: RepairProgressReport) => void;
     readonly onPeer: (repair: PeerRepairReport) => void;
   }): Promise<void>;
-  /** Gives up the damaged records of the node. */
+  /** Abandons the node's damaged records, and reports each one. */
   acceptLoss(onGivenUp: (record: GivenUpRecord) => void, signal: AbortSignal): Promise<void>;
-  /** What the node knows about a key besides its record. */
+  /** Returns the node's state for a key, other than its record. */
   local(key: Uint8Array): LocalKeyReport;
 }
 
-/** What a node remembers of its recent past. */
+/** A node's in-memory history of recent traces, slow operations and log events. */
 export interface Observations {
   trace(traceId: string): Span[];
   slow(): SlowResponse;
   events(): LoggedEvent[];
 }
 
-/** The service Cluster, for operators. */
+/** Creates the handlers of the `Cluster` service. */
 export function createClusterService(options: ClusterServiceOptions): UntypedServiceImplementation {
   const { guard, welcome, release, limits, status, copies, repairs, clock, timers } = options;
   return handlersOf(options, CLUSTER_SERVICE, {
@@ -162,8 +171,8 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
 }
 
 /**
- * Runs `work`, and sends its latest progress at regular intervals, also if nothing has changed.
- * This shows the client that the node is alive.
+ * Runs `work`, and sends its latest progress at regular intervals even if nothing has changed, so
+ * that the client knows that the node is alive.
  */
 function withProgress<Progress>(
   timers: Timers,
@@ -176,7 +185,9 @@ function withProgress<Progress>(
   return work((progress) => (latest = progress)).finally(stop);
 }
 
-/** The service Admin. It injects faults, for tests and demonstrations. */
+/**
+ * Creates the handlers of the `Admin` service, which injects faults for tests and demonstrations.
+ */
 export function createAdminService(options: ClusterServiceOptions): UntypedServiceImplementation {
   const { nodeId, guard } = options;
   const faults = (): InjectedFaults => {
@@ -212,10 +223,12 @@ function checkFaults(faults: v1.Faults, nodeId: string, members: Welcome['member
   }
 }
 
-/** What `prepare-stop` has announced to this node. */
+/** The planned stops that `kvctl prepare-stop` has announced to this node. */
 interface StopRecord {
   readonly intent: StopIntent;
+  /** Sets this node's stop intent, and returns the previous one. */
   replace(intent: StopIntent): StopIntent;
+  /** Records that another member has been allowed to stop. */
   recordTurn(peerId: string): void;
 }
 
@@ -240,7 +253,7 @@ function stopCalls(record: StopRecord, welcome: () => Welcome): Answers<typeof C
   };
 }
 
-/** The methods of service Cluster that tell what a node remembers. */
+/** Creates the `Cluster` handlers that report the node's recent history. */
 function observationCalls(node: Observations): Answers<typeof CLUSTER_SERVICE> {
   return {
     trace({ traceId }) {

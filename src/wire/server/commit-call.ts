@@ -18,10 +18,18 @@ import type { Limits } from '../../core/limits.js';
 import { sleep, type Timers } from '../../io/ports/timers.js';
 import type { KvBackend } from './kv-backend.js';
 
-/** Lets the rival finish that has aborted a transaction. */
+/**
+ * The pause before a retry, which lets the conflicting transaction that aborted this one finish.
+ */
 const PAUSE_MS = 5;
 
-/** Kv.Commit. `execute` makes one attempt, and rejects once the deadline has passed. */
+/**
+ * Handles the unary gRPC method `Kv.Commit`, which commits a multi-key transaction. If the
+ * transaction is aborted (the result `never`), it is retried under a new id, unless the caller
+ * supplied its own request id.
+ *
+ * `execute` makes one attempt. It rejects once the deadline has passed, which ends the loop.
+ */
 export async function answerCommit(
   { items, requestId }: v1.CommitRequest,
   { backend, limits, timers }: { backend: KvBackend; limits: Limits; timers: Timers },
@@ -43,7 +51,7 @@ export async function answerCommit(
   }
 }
 
-/** Throws INVALID_ARGUMENT. */
+/** Throws INVALID_ARGUMENT if the item is malformed. */
 function partFromWire(item: v1.CommitItem.$Properties): Part {
   const { key, put, ttlMs, expect } = item;
   if (ttlMs && !put) throw invalidArgument('ttl_ms', 'is only for puts');
@@ -66,6 +74,7 @@ function commitToReply(
   }
   if (answer.version)
     return { requestId, committed: true, version: versionToWire(readVersion(answer.version, 0)) };
+  // Without a version, a condition has failed. Report a failing item's key and its current record.
   const found = decodeFound(answer.record);
   const at = found.findIndex((record) => record !== undefined);
   return { requestId, key: (parts[at] as Part).key, found: entryToWire(found[at]) };

@@ -5,8 +5,8 @@ import { asIs, method } from '../messages/services.js';
 const PATH = '/quorate.bench.Echo/Echo';
 
 /**
- * A bare grpc-js server on a free port of 127.0.0.1 that returns every request unchanged. `kvctl
- * bench --echo` compares the store with it, to show what gRPC itself costs.
+ * Starts a bare grpc-js server on a free port of 127.0.0.1 that returns every request unchanged.
+ * `kvctl bench --echo` compares the store with it, to show the cost of gRPC itself.
  */
 export function startEchoServer(): Promise<{ readonly endpoint: string; close(): void }> {
   const server = new Server();

@@ -14,39 +14,49 @@ import { toGrpcStatus } from './grpc-status.js';
 import type { NodeSecurity } from '../tls/node-security.js';
 import { accountOf } from './unary-accounts.js';
 
-/** For one connection. Each call with values may hold a whole frame here, until its caller has read the answer. */
+/**
+ * The limit on large forwarded calls per client connection. Each may hold a full-size message here
+ * until its caller has read the response.
+ */
 const MAX_LARGE_CALLS = 64;
 
 export type ForwardCall = ServerWritableStream<Buffer, Buffer>;
 
 export interface ForwarderOptions {
   readonly nodeId: string;
-  /** The links to the other members, as of now. */
+  /** The current links to the other members. */
   readonly links?: readonly Pick<
     PeerLink,
     'nodeId' | 'address' | 'resolvedAddress' | 'state' | 'hurry'
   >[];
-  /** False for a member that has not accepted this node, which may be a copy. Default: true. */
+  /**
+   * Returns false for a member that has not accepted this node, since this node may be a duplicate
+   * of another. Default: true.
+   */
   readonly mayForwardTo?: (member: string) => boolean;
-  /** Absent if the node accepts every connection, and none has TLS. */
+  /** Absent if the node does not use TLS, and so accepts every connection. */
   readonly security?: NodeSecurity | undefined;
 }
 
 /**
- * Passes calls on to other members, for callers who cannot reach them.
+ * Relays `Cluster.Forward` calls to other members, for operator tools that cannot reach them
+ * directly.
  *
- * The caller names a member, never an address. The address is that of this node's own link, and
- * only while that is connected: the old address of a member that is down may belong to anybody.
+ * The caller names a member, never an address. The call goes to the address of this node's own link
+ * to that member, and only while the link is connected, because the old address of a member that is
+ * down may now belong to anyone.
  */
 export class Forwarder {
-  /** At most two for a member: with TLS, and without. */
+  /** At most two connections per member: one with TLS and one without. */
   readonly #connections = new Map<string, UnaryCaller>();
-  /** By the account of the caller's connection. */
+  /** The large calls in flight, keyed by the memory account of the caller's connection. */
   readonly #largeCalls = new WeakMap<ByteAccount, Set<ForwardCall>>();
 
   constructor(private readonly options: ForwarderOptions) {}
 
-  /** Throws a KvError if nothing was sent. */
+  /**
+   * Relays the call and streams its responses back. Throws a KvError if the call could not be sent.
+   */
   forward(
     call: ForwardCall,
     request: v1.ForwardRequest,
@@ -104,7 +114,10 @@ export class Forwarder {
     for (const connection of this.#connections.values()) connection.close();
   }
 
-  /** The status names no outcome, because only the caller knows whether its call changes anything. */
+  /**
+   * Builds the status for a failure between this node and the member. It states no outcome, because
+   * only the caller knows whether its call modifies anything.
+   */
   #statusOnTheWay({ code, message }: KvError) {
     return {
       code: code === 'INCOMPATIBLE' ? grpcStatus.UNIMPLEMENTED : grpcStatus.UNAVAILABLE,
@@ -112,7 +125,10 @@ export class Forwarder {
     };
   }
 
-  /** A caller without an identity must not borrow this node's, so its calls travel without TLS. */
+  /**
+   * A caller without a TLS identity must not borrow this node's, so its calls are relayed without
+   * TLS.
+   */
   #connectionTo(member: string, hasIdentity: boolean): UnaryCaller {
     const { nodeId, links, mayForwardTo, security } = this.options;
     const link = links?.find((each) => each.nodeId === member);

@@ -1,3 +1,7 @@
+// Assembles a node's gRPC server: the listening port, TLS, authorization, memory budgets, the Kv,
+// Peer, Cluster and Admin services, health checks and reflection. A channel is a long-lived stream
+// on which an SDK or another node multiplexes its calls.
+
 import {
   logVerbosity,
   Server,
@@ -42,10 +46,10 @@ import {
 } from '../messages/services.js';
 import { Listener } from '../tls/listener.js';
 
-/** A node without an identity treats all connections alike. */
+/** The caller of every connection on a node that has no TLS identity. */
 const ANYBODY: Caller = { from: '', principal: undefined };
 
-/** What serves one connection. */
+/** The handlers that serve one connection, with that caller's permissions. */
 export interface Services {
   readonly kv: UntypedServiceImplementation;
   readonly kvChannel: ChannelHost;
@@ -56,10 +60,10 @@ export interface Services {
 
 export interface GrpcServerOptions
   extends Omit<GateOptions<Services>, 'callerOf'>, ForwarderOptions {
-  /** `host:port`; port 0 takes a free one. */
+  /** The `host:port` to listen on. Port 0 selects a free port. */
   readonly listen: string;
   readonly limits: Limits;
-  /** Default: that of a small node. */
+  /** The memory limits for calls. Default: those of a small node. */
   readonly memory?: ByteLimits | undefined;
   readonly sizes: RecordSizes;
   readonly timers: Timers;
@@ -74,11 +78,11 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   const refusals = new RefusalLog(log, timers);
   const ports = { clock, timers, log, refusals, sizes, maxMessageBytes: maxMessageBytes(limits) };
   const ofClients = new ByteBudget(memory);
-  // The call of a client waits for calls between nodes, so those have a budget of their own. A node
-  // speaks for many clients, and is never evicted.
+  // Client calls wait for calls between nodes, so the latter need their own budget to avoid
+  // deadlock. A peer acts for many clients, so its connection is never evicted.
   const { callBytes } = memory;
   const ofPeers = new ByteBudget({ callBytes, connectionBytes: callBytes, bufferBytes: Infinity });
-  // Stops gRPC from printing to stderr. Its callers get the same errors, and log them.
+  // Stop grpc-js from printing to stderr. Its callers receive the same errors, and log them.
   setLogVerbosity(logVerbosity.NONE);
   const server = new Server({
     ...serverOptions(limits),
@@ -129,7 +133,7 @@ export async function startGrpcServer(options: GrpcServerOptions) {
     else served.delete(service);
     health.setStatus(service, serving ? 'SERVING' : 'NOT_SERVING');
   };
-  // Health and reflection need no right. Whoever the listener has accepted may use them.
+  // Health checks and reflection need no permission. Any accepted connection may use them.
   health.addToServer(server);
   addReflection(server);
   const injector = server.createConnectionInjector(ServerCredentials.createInsecure());
@@ -146,33 +150,37 @@ export async function startGrpcServer(options: GrpcServerOptions) {
     throw error;
   }
   return {
-    /** `host:port` that it listens on, the real port included. */
+    /** The `host:port` that the server listens on, with the actual port. */
     address: listen.replace(/:\d+$/, `:${port}`),
     port,
-    /** Calls of channels that are not answered yet. */
+    /** The number of calls in flight on all channels. */
     get inFlight() {
       let calls = 0;
       for (const channel of channels.keys()) calls += channel.inFlight;
       return calls;
     },
-    /** The channels of SDKs. */
+    /** Lists the channels of SDK clients. */
     clients: () =>
       [...channels]
         .filter(([{ peerNodeId }]) => peerNodeId === '')
         .map(([{ inFlight, waits }, address]) => ({ address, inFlight, waits })),
-    /** What calls hold of the memory now, and how many have waited for it. */
+    /** Reports the memory that calls currently hold, and how many calls have waited for memory. */
     budgets: () => ({
       callBytes: ofClients.workBytes + ofPeers.workBytes,
       bufferBytes: ofClients.bufferBytes + ofPeers.bufferBytes,
       memoryWaits: ofClients.waits + ofPeers.waits,
     }),
-    /** Ends the channels of SDKs, once their calls are answered. They may connect again. */
+    /**
+     * Ends the channels of SDK clients once their calls have completed. The clients may reconnect.
+     */
     drainClients() {
       for (const channel of channels.keys()) if (channel.peerNodeId === '') channel.drain();
     },
-    /** Sets the answer of the standard health check. All services start as not serving. */
+    /** Sets a service's status in the standard health check. All services start as not serving. */
     setServing,
-    /** Stops taking calls, waits up to `graceMs` for those in flight, and closes all connections. */
+    /**
+     * Stops accepting calls, waits up to `graceMs` for those in flight, and closes all connections.
+     */
     async close(graceMs: number) {
       for (const service of HEALTH_SERVICES) setServing(service, false);
       refusals.stop();
@@ -186,7 +194,10 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   };
 }
 
-/** tryShutdown alone would wait for ever for an open stream, such as a watch of the health. */
+/**
+ * Forces the shutdown after `graceMs`. `tryShutdown` alone would wait forever for an open stream,
+ * such as a health watch.
+ */
 function shutDown(server: Server, timers: Timers, graceMs: number): Promise<void> {
   return new Promise((resolve) => {
     const cancel = timers.after(graceMs, () => {

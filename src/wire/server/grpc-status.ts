@@ -1,7 +1,10 @@
 import { Metadata, type StatusObject } from '@grpc/grpc-js';
 import { statusOf, toKvError } from '../messages/status.js';
 
-/** Anything thrown, in the form in which grpc-js sends it. `node` is this node. */
+/**
+ * Converts any thrown value to the status that grpc-js sends for a failed call, with the error's
+ * details in trailers. `node` is this node's id, for errors that name no node.
+ */
 export function toGrpcStatus(thrown: unknown, node: string): StatusObject {
   const { code, details, trailers } = statusOf(toKvError(thrown), node);
   return { code, details, metadata: Metadata.fromHttp2Headers(trailers) };

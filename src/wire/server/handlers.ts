@@ -1,3 +1,7 @@
+// Adapts async functions to grpc-js handlers for unary and server-streaming methods. The adapter
+// decodes requests, encodes responses, tracks deadlines and cancellation, and converts errors to
+// gRPC statuses.
+
 import type {
   ServerWritableStream,
   ServiceDefinition,
@@ -16,25 +20,28 @@ import { toGrpcStatus } from './grpc-status.js';
 import { parseTraceParent } from '../../core/traceparent.js';
 import { accountOf } from './unary-accounts.js';
 
+/** A handler's deadline is earlier than the caller's by up to this much. */
 const MAX_HEAD_START_MS = 50;
 
-/** What a unary request has besides its message. */
+/** The context of a unary request. */
 export interface UnaryContext {
   /** The caller's gRPC deadline or the default, on the node's monotonic clock. */
   readonly deadlineMs: number;
-  /** Fires when the caller is gone. */
+  /** Fires when the caller cancels or disconnects. */
   readonly signal: AbortSignal;
-  /** From the metadata of that name. Empty unless the caller's trace is sampled. */
+  /**
+   * The trace context from the `traceparent` metadata. Empty unless the caller's trace is sampled.
+   */
   readonly traceparent: Uint8Array;
   /** The memory account of the caller's connection. */
   readonly account: ByteAccount;
 }
 
-/** What a request with a stream of answers has besides its message. */
+/** The context of a server-streaming request. */
 interface StreamContext<Event> {
-  /** Sends one message. Ignored if the caller is gone. */
+  /** Sends one message. Does nothing if the call has ended. */
   readonly send: (event: Event) => void;
-  /** Fires when the caller is gone or its deadline has passed. */
+  /** Fires when the caller cancels or disconnects, or its deadline passes. */
   readonly signal: AbortSignal;
 }
 
@@ -43,7 +50,7 @@ type UnaryAnswer<M extends Rpc> = (
   context: UnaryContext,
 ) => Promise<Fields<M['response']>> | Fields<M['response']>;
 
-/** The stream ends when this returns. A client that reads slowly does not slow it down. */
+/** The stream ends when this function resolves. A slow client does not apply backpressure to it. */
 type StreamAnswer<M extends Rpc> = (
   request: Decoded<M['request']>,
   context: StreamContext<Fields<M['response']>>,
@@ -51,7 +58,7 @@ type StreamAnswer<M extends Rpc> = (
 
 type Answer<M extends Rpc> = M['responseStream'] extends true ? StreamAnswer<M> : UnaryAnswer<M>;
 
-/** Async functions that answer methods of a service. */
+/** The functions that implement a service's methods, by method name. */
 export type Answers<Service> = {
   readonly [Name in keyof Service]?: Service[Name] extends Rpc ? Answer<Service[Name]> : never;
 };
@@ -63,8 +70,8 @@ interface HandlerPorts {
 }
 
 /**
- * Turns async functions into gRPC handlers. Errors become a status with our trailers. A malformed
- * request gets INVALID_ARGUMENT.
+ * Wraps the functions as grpc-js handlers. A thrown error becomes a status with Quorate's trailers.
+ * A malformed request fails with INVALID_ARGUMENT.
  */
 export function handlersOf<Service extends ServiceDefinition>(
   ports: HandlerPorts,
@@ -102,10 +109,11 @@ function unaryHandler(ports: HandlerPorts, { request, response }: Rpc, handle: U
     } catch (error) {
       return callback(toGrpcStatus(error, ports.nodeId));
     } finally {
-      // grpc-js also emits `cancelled` after the answer.
+      // grpc-js also emits `cancelled` after a normal response.
       call.off('cancelled', onCancelled);
     }
     if (call.cancelled) return;
+    // Charge the response to the connection until the call ends, which `cancelled` signals.
     account.buffer(bytes.length);
     call.once('cancelled', () => account.buffer(-bytes.length));
     callback(null, bytes);
@@ -113,7 +121,7 @@ function unaryHandler(ports: HandlerPorts, { request, response }: Rpc, handle: U
   return (...given: Parameters<typeof respond>) => void respond(...given);
 }
 
-/** Only for few and small messages, because nothing bounds those that wait to be read. */
+/** Suitable only for a few small messages, because nothing limits how many wait to be read. */
 function streamHandler(ports: HandlerPorts, { request, response }: Rpc, handle: StreamAnswer<Rpc>) {
   const respond = async (call: ServerWritableStream<Buffer, Buffer>): Promise<void> => {
     const abort = new AbortController();
@@ -134,9 +142,9 @@ function streamHandler(ports: HandlerPorts, { request, response }: Rpc, handle: 
 }
 
 /**
- * The caller's remaining time. grpc-js computes the deadline with the machine's wall clock, so this
- * must use the same clock, even if the node's clock is skewed. Keeps a little time back, so that
- * our own timeout error, which says more, arrives before gRPC's.
+ * Returns the caller's remaining time, less a small margin, so that this node's more informative
+ * timeout error arrives before gRPC's. grpc-js computes the deadline with the machine's wall clock,
+ * so this must use that clock too, even if the node's clock is skewed.
  */
 function remainingMs(call: ServerUnaryCall<Buffer, Buffer>): number {
   const atMs = Number(call.getDeadline());

@@ -1,13 +1,23 @@
+// The interface through which the gRPC handlers call the coordinator, which executes client
+// requests. Backends can wrap each other, for example to check permissions or to record metrics.
+
 import type { CallSignal } from '../../core/cancellation.js';
 import type { NodeAnswer, NodeCall, PageAnswer, PageRequest } from '../../io/messages/link.js';
 import type { Version } from '../../core/records/version.js';
 
-/** One get, put or outcome to coordinate. Its deadline is on the node's monotonic clock. */
+/**
+ * One get, put, commit or outcome query to execute. Its deadline is on the node's monotonic clock.
+ */
 export interface KvOperation extends Omit<NodeCall, 'timeoutMs'> {
   readonly deadlineMs: number;
-  /** Set by a backend that passes on another object, so that it can cancel that one. */
+  /**
+   * Set by a backend that delegates a different operation object, so that it can cancel that one.
+   */
   passedOnAs?: KvOperation | undefined;
-  /** Set by a backend that counts answers. `onAnswer` must report to it, which saves a wrapper. */
+  /**
+   * Set by a backend that records metrics. The operation must report its response to the meter,
+   * which saves wrapping the callback.
+   */
   meter?: AnswerMeter | undefined;
 }
 
@@ -15,12 +25,13 @@ export interface AnswerMeter {
   answered(operation: KvOperation, answer: NodeAnswer): void;
 }
 
-/** The coordinator, as far as the gRPC services use it. */
+/** The part of the coordinator that the gRPC services use. */
 export interface KvBackend {
-  /** Calls `operation.onAnswer` exactly once, perhaps before it returns. */
+  /** Calls `operation.onAnswer` exactly once, possibly before this method returns. */
   execute(operation: KvOperation): void;
   cancel(operation: KvOperation): void;
+  /** Reads one page of a scan, snapshot or watch. */
   page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer>;
-  /** The version for a write that came without one. */
+  /** Generates a version for a write whose client did not supply one. */
   stamp(): Promise<Version>;
 }

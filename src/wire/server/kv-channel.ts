@@ -23,13 +23,16 @@ import { failedAnswer, Replier } from './replies.js';
 
 export interface KvChannelOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly backend: KvBackend;
-  /** The node's present description of itself and its cluster. */
+  /** Returns the node's current description of itself and its cluster, for the handshake. */
   readonly welcome: () => Welcome;
   readonly release: string;
   readonly faults: LinkFaults;
 }
 
-/** Serves the SDK's channels. Every call becomes an operation of the coordinator. */
+/**
+ * Executes the calls that SDK clients send over their channels (gRPC streams that multiplex calls).
+ * It decodes each call, passes it to the coordinator, and encodes the response.
+ */
 export class KvChannelHost extends Replier implements ChannelHost {
   readonly nodeId: string;
 
@@ -101,7 +104,10 @@ export class KvChannelHost extends Replier implements ChannelHost {
   }
 }
 
-/** A call of a channel. It is also the coordinator's operation, so it needs no second object. */
+/**
+ * A call received on a channel. It doubles as the coordinator's operation, which saves an
+ * allocation.
+ */
 class ChannelOperation implements KvOperation, CancellableCall {
   readonly kind: CallKind;
   readonly key: Uint8Array;
@@ -136,6 +142,7 @@ class ChannelOperation implements KvOperation, CancellableCall {
       wire.message = answer.message;
     }
     if (answer.record !== undefined) wire.record = answer.record;
+    // `shadow` is the header of the newer record that superseded a put.
     if (answer.shadow !== undefined) wire.header = answer.shadow;
     if (answer.receipt !== undefined) wire.receipt = receiptToWire(answer.receipt);
     if (answer.result !== undefined) wire.result = answer.result;

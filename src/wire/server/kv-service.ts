@@ -31,9 +31,12 @@ import type { RecordSizes } from '../../core/record-sizes.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
 
 const MAX_BATCH_ITEMS = 10_000;
-/** Operations of one batch in flight at a time. */
+/** The number of a batch's operations that run concurrently. */
 const BATCH_PARALLELISM = 256;
-/** The share of a batch's answer for values. The rest is for keys, versions and error messages. */
+/**
+ * The fraction of a batch response that values may occupy. The rest is for keys, versions and error
+ * messages.
+ */
 const BATCH_VALUE_SHARE = 0.5;
 
 export interface KvServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
@@ -44,7 +47,11 @@ export interface KvServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
   readonly sizes: RecordSizes;
 }
 
-/** The unary calls of service Kv, for clients of every language. */
+/**
+ * Creates the handlers for the unary methods of the `Kv` gRPC service, which clients in other
+ * languages use. (The SDK multiplexes its calls over one stream instead.) They validate each
+ * request, build its record, and pass it to the coordinator within the connection's memory budget.
+ */
 export function createKvService(options: KvServiceOptions): UntypedServiceImplementation {
   const { backend } = options;
   const service = new KvService(options);
@@ -61,10 +68,10 @@ export function createKvService(options: KvServiceOptions): UntypedServiceImplem
   });
 }
 
-/** A get of any unary call. */
+/** A get, either on its own or as an item of a batch. */
 type Read = Pick<v1.GetRequest, 'key' | 'consistency' | 'zone' | 'receipt' | 'minVersion'>;
 
-/** A put or delete of any unary call. */
+/** A put or delete, either on its own or as an item of a batch. */
 interface Write extends Omit<Read, 'minVersion'> {
   /** Absent for a delete. */
   readonly value?: Uint8Array;
@@ -77,9 +84,12 @@ interface Write extends Omit<Read, 'minVersion'> {
 interface Target extends Pick<KvOperation, 'kind' | 'key'> {
   /** Only for a put or commit. */
   readonly record?: Uint8Array;
-  /** The options that the request sets. The others are as in {@link PLAIN}. */
+  /** The options that the request sets. The others take their defaults from {@link PLAIN}. */
   readonly options: Pick<CallOptions, 'level'> & Partial<CallOptions>;
-  /** The write came with a version, so it may have been sent before: any failure is `unknown`. */
+  /**
+   * Whether the caller supplied the version. The write may then be a retry of one that took effect,
+   * so every failure has the outcome `unknown`.
+   */
   readonly wasSentBefore?: boolean;
 }
 
@@ -116,12 +126,16 @@ class KvService {
     try {
       return outcomeToReply(await this.#execute(target, context));
     } catch (error) {
+      // The coordinator reports REFUSED if the key no longer records this request.
       if (!(error instanceof KvError && error.code === 'REFUSED')) throw error;
       return { result: v1.OutcomeResponse.Result.FORGOTTEN };
     }
   }
 
-  /** Each item has its own result, in the order of the items. */
+  /**
+   * Executes the items independently, and returns their results in the same order. Only the first
+   * item is traced.
+   */
   async batch(
     request: v1.BatchRequest,
     context: UnaryContext,
@@ -154,7 +168,7 @@ class KvService {
     return { results };
   }
 
-  /** Resolves with the answer, after the injected delay. */
+  /** Resolves with the response after any delay that fault injection has configured. */
   async delayed<T>(answering: Promise<T>): Promise<T> {
     const answer = await answering;
     const { faults, timers } = this.options;
@@ -203,15 +217,20 @@ class KvService {
     const options = { level, zone, receipt, expect };
     const target: Target = { kind: 'put', key, record, options, wasSentBefore };
     const answer = await this.#execute(target, context);
+    // Only LINEARIZABLE writes have a result code.
     if (answer.result !== undefined) return linearToReply(version, answer);
     return {
       version: versionToWire(answer.version ? readVersion(answer.version, 0) : version),
+      // `shadow` is the header of the newer record that superseded this write, if any.
       shadowedBy: versionOrNull(answer.shadow && versionOf(answer.shadow)),
       receipt: receiptOrNull(answer.receipt),
     };
   }
 
-  /** Also refuses a `ttl_ms` that has already passed, counted from the caller's version. */
+  /**
+   * Checks the TTL's limit. Also rejects a TTL that has already elapsed, counted from a version
+   * that the caller supplied.
+   */
   #checkTtl(ttlMs: number, version: Version, isCallersStamp: boolean): void {
     requireAtMost(ttlMs, MAX_TTL_MS, 'ttl_ms');
     const agoMs = this.options.clock.wallMs() - expiryAfter(version, ttlMs);
@@ -221,7 +240,10 @@ class KvService {
     }
   }
 
-  /** Waits for room in the budget. Resolves with a successful answer, and throws for any other. */
+  /**
+   * Executes the operation once the memory budget allows it. Resolves with a successful response,
+   * and throws for a failure.
+   */
   #execute(target: Target, context: UnaryContext): Promise<NodeAnswer> {
     const { sizes } = this.options;
     const { kind, key, record = NO_BYTES, options } = target;
@@ -261,6 +283,8 @@ class KvService {
     const answer = await this.delayed(answering);
     if (answer.code === undefined) return answer;
     const outcome = wasSentBefore ? 'unknown' : answer.outcome;
+    // If a LINEARIZABLE write's outcome is unknown, include the id with which the caller can query
+    // it.
     const hasId = outcome === 'unknown' && record.length > 0 && options.level === 'LINEARIZABLE';
     const request = hasId && { key, version: versionOf(record), isCommit: kind === 'commit' };
     throw new KvError(answer.code, answer.message, {

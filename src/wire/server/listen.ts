@@ -1,3 +1,5 @@
+// Opens a node's TCP port, and turns bind errors into messages with advice for the operator.
+
 import { lookup } from 'node:dns/promises';
 import { once } from 'node:events';
 import {
@@ -9,17 +11,21 @@ import {
 } from 'node:net';
 import { KvError } from '../../core/errors.js';
 
-/** Loopback addresses. If the machine lacks one of them, no client can use it either. */
+/**
+ * Matches loopback addresses. A loopback address that the machine lacks can be skipped, because no
+ * client can use it either.
+ */
 export const LOOPBACK = /^(?:127\.|::1$)/;
+/** Matches the errors for an address that this machine does not have. */
 const NOT_HERE = /EADDRNOTAVAIL|EAFNOSUPPORT/;
 
 /** Listens on one IP address, and returns the port. */
 type Bind = (address: string, port: number) => Promise<number>;
 
 /**
- * Binds the server to all addresses of `listen`, a `host:port`, and returns the port. With only one
- * of them, clients of the others might reach another program. Throws
- * UNAVAILABLE with the address that cannot be used.
+ * Binds every IP address that the `host:port` in `listen` resolves to, and returns the port. If
+ * only one were bound, clients of the others might reach another program. Throws UNAVAILABLE,
+ * naming the address that cannot be used.
  */
 export async function listenOn(bind: Bind, listen: string): Promise<number> {
   const colon = listen.lastIndexOf(':');
@@ -53,16 +59,20 @@ async function addressesOf(host: string, listen: string): Promise<readonly strin
   }
 }
 
-/** For `listen` of Node.js. Without a host it takes `::`, or `0.0.0.0` if the kernel has no IPv6. */
+/**
+ * Builds the options for Node.js's `listen`. The host `::` is omitted, so that Node.js falls back
+ * to `0.0.0.0` if the kernel has no IPv6.
+ */
 export function listenOptions(host: string, port: number): ListenOptions {
   return { port, exclusive: true, ...(host !== '::' && { host }) };
 }
 
 /**
- * A node's port. gRPC does not listen by itself, and gets its connections from here.
+ * Creates the TCP listener for a node's port. grpc-js does not listen itself, but receives its
+ * connections from here.
  *
- * It listens exclusively. By default the workers of `node:cluster` share a port, so two nodes with
- * different data would answer under one name.
+ * The port is bound exclusively. By default, the workers of `node:cluster` share a port, so two
+ * nodes with different data would respond at one address.
  */
 export function openPort(onConnection: (socket: Socket) => void) {
   const servers: Server[] = [];
@@ -70,18 +80,19 @@ export function openPort(onConnection: (socket: Socket) => void) {
     async bind(this: void, host: string, port: number) {
       const server = createServer({ noDelay: true }, onConnection);
       await once(server.listen(listenOptions(host, port)), 'listening');
-      // Accepting fails while file handles are used up. That is logged elsewhere, and passes.
+      // Accepting fails while file descriptors are exhausted. That is temporary, and is logged
+      // elsewhere.
       servers.push(server.on('error', () => {}));
       return (server.address() as AddressInfo).port;
     },
-    /** Accepts no more connections. */
+    /** Stops accepting connections. */
     stop() {
       for (const server of servers) server.close();
     },
   };
 }
 
-/** `address` is given if the host has several. */
+/** `address` is set if the host name resolves to several addresses. */
 function bindError(listen: string, address: string | undefined, message: string): KvError {
   const which = address === undefined ? 'the address' : `${address}, one of its addresses,`;
   const isElsewhere = NOT_HERE.test(message);

@@ -13,12 +13,16 @@ const PROGRESS_MS = 100;
 const NAME = /^[\w.-]{1,64}$/;
 const ADDRESS = /^(?:\[[\da-f:.]{2,45}\]|[\w.-]{1,255}):(\d{1,5})$/i;
 
+/** The node's interface for starting a membership change and reading its progress. */
 export interface MemberChanges {
   request(change: MemberChange, deadlineMs: number, dryRun: boolean): Promise<ChangeBegun>;
   progress(): Promise<ChangeProgress>;
 }
 
-/** The methods of service Cluster that change members. */
+/**
+ * Creates the handlers of the `Cluster` gRPC service that start a membership change and stream its
+ * progress.
+ */
 export function memberCalls(timers: Timers, node: MemberChanges): Answers<typeof CLUSTER_SERVICE> {
   return {
     changeMembers: (request, at) => node.request(changeOf(request), at.deadlineMs, request.dryRun),
@@ -33,6 +37,10 @@ export function memberCalls(timers: Timers, node: MemberChanges): Answers<typeof
   };
 }
 
+/**
+ * Validates the request. `absent` lists the nodes that the operator has declared dead for this
+ * change. A `rescue` forces a change without a majority, and gives up the `lost` nodes.
+ */
 function changeOf(request: v1.ChangeMembersRequest): MemberChange {
   const { kind, replication } = request;
   const absent = request.absent.map((id) => nameIn('absent', id));

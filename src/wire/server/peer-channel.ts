@@ -1,3 +1,7 @@
+// The server side of calls between nodes. It checks the handshake of each peer's channel (a gRPC
+// stream that multiplexes calls), validates each call, passes it to this node's replica, and
+// encodes the response. On the wire, the tombstone GC horizon is called `fence`.
+
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
@@ -54,11 +58,14 @@ export interface PeerChannelOptions
   readonly replica: Peer;
   readonly welcome: () => Welcome;
   readonly release: string;
-  /** The features that other nodes must know by now. */
+  /** Returns the features that other nodes must currently support. */
   readonly needs: () => readonly string[];
-  /** If given, nodes outside the list may connect, but only ping and ask for the list. */
+  /**
+   * Returns whether a node is in the member list. If this is set, other nodes may connect too, but
+   * can only ping and make the RPCs that are open to non-members.
+   */
   readonly isListed?: ((nodeId: string) => boolean) | undefined;
-  /** What frames tell about this node. */
+  /** The state of this node that response frames report. */
   readonly sender: FrameSender;
   readonly limits: Limits;
   readonly faults: LinkFaults;
@@ -69,7 +76,7 @@ export class PeerChannelHost extends Replier implements ChannelHost {
   readonly nodeId: string;
   readonly sender: FrameSender;
   readonly #replica: Peer;
-  /** The features of members that greeted with fewer than this node has. Usually empty. */
+  /** The features of each peer that supports fewer than this node does. Usually empty. */
   readonly #older = new Map<string, readonly string[]>();
 
   constructor(readonly options: PeerChannelOptions) {
@@ -90,7 +97,7 @@ export class PeerChannelHost extends Replier implements ChannelHost {
     return welcomeToWire(welcome, this.options.release);
   }
 
-  /** A replica cannot cancel a call. */
+  /** Returns no handle, because replica calls cannot be cancelled. */
   start(call: v1.Call, channel: ServerChannel): undefined {
     const isForAnybody = call.kind === v1.CallKind.CALL_PING || call.kind === v1.CallKind.CALL_ASK;
     const tooOld = this.#older.size > 0 ? this.#whyTooOld(channel) : undefined;
@@ -102,6 +109,8 @@ export class PeerChannelHost extends Replier implements ChannelHost {
   }
 
   #serve(call: v1.Call, channel: ServerChannel): void {
+    // The 0 in these calls is the slot, which matches responses with calls. It is unused, because
+    // each call has its own object.
     switch (call.kind) {
       case v1.CallKind.CALL_APPLY:
         return this.#replica.apply(new IncomingApply(this, call, channel, 'write'), 0);
@@ -155,7 +164,10 @@ export class PeerChannelHost extends Replier implements ChannelHost {
     return new KvError('WRONG_CLUSTER', message, { node: this.nodeId });
   }
 
-  /** A member that was taken for dead may have a channel from before the cluster was finalized. */
+  /**
+   * Explains why the peer's release is too old, or returns undefined. A member that was declared
+   * dead may still have a channel from before an upgrade was finalized.
+   */
   #whyTooOld({ peerNodeId }: ServerChannel): string | undefined {
     const knows = this.#older.get(peerNodeId);
     return knows && whyTooOld(peerNodeId, knows, this.options.needs());
@@ -167,6 +179,10 @@ export class PeerChannelHost extends Replier implements ChannelHost {
     this.#replica.apply(new IncomingApply(this, call, channel, 'copy'), 0);
   }
 
+  /**
+   * Handles a Paxos accept that lacks one vote of a majority. The replica stores it only if it can
+   * cast that vote itself.
+   */
   #guardedAccept(call: v1.Call, channel: ServerChannel): void {
     const { expect: base, fence: horizon, body, seenCommit } = call;
     const invalid =
@@ -225,8 +241,8 @@ export class PeerChannelHost extends Replier implements ChannelHost {
       return failedReply(call.id, UNLISTED);
     const reply = await this.#replica.ask(kind, request, this.deadlineOf(call));
     if (isReplicaFailure(reply)) {
-      // Another process already uses this node id. The operator must learn where the second one
-      // runs.
+      // Another process already uses the sender's node id. Log the address, so that the operator
+      // can find the duplicate.
       if (reply.code === 'LOCKED') {
         const who = `a second process says that it is ${channel.peerNodeId}`;
         channel.logRefusal(reply.code, `${who}, and is refused: ${reply.message}`);
@@ -236,7 +252,7 @@ export class PeerChannelHost extends Replier implements ChannelHost {
     const body = encodeRpcReply(kind, reply);
     const bound = this.options.limits.maxFrameBytes - FRAME_CUT_BYTES;
     if (body.length <= bound) return { id: call.id, body };
-    // A frame above the limit would end the whole channel.
+    // A frame that exceeds the limit would close the whole channel, so fail only this call.
     throw new KvError(
       'INTERNAL',
       `the reply to "${kind}" has ${body.length} bytes, the limit is ${bound}`,
@@ -250,7 +266,7 @@ function checkOptionalBytes(field: string, bytes: Uint8Array, size: number): KvE
   return invalidArgument(field, `${bytes.length} bytes, it must be ${size}, or 0 for none`);
 }
 
-/** A call from another node. It is also the replica's call, so a request needs no second object. */
+/** A call from another node. It doubles as the replica's call object, which saves an allocation. */
 abstract class IncomingCall {
   readonly key: Uint8Array;
   readonly keyHash: number;
@@ -327,7 +343,10 @@ class IncomingRead extends IncomingCall implements ReadCall {
   }
 }
 
-/** What a replica holds: a record, only its header if that is enough, or neither. */
+/**
+ * Builds a response with what the replica stores: a record, only its header if that is enough, or
+ * neither.
+ */
 function heldReply(
   id: number,
   held: Pick<PrepareAnswer & { kind: 'promised' }, 'record' | 'header' | 'horizon'>,
@@ -339,7 +358,9 @@ function heldReply(
   return reply;
 }
 
-/** `unreachable` means that the replica was not asked, so nothing was applied. */
+/**
+ * Only `failed` has an unknown outcome. `refused` and `unreachable` mean that nothing was applied.
+ */
 function failedReply(
   id: number,
   { kind, code, message, promised }: ReplicaFailure,

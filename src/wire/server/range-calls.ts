@@ -1,3 +1,6 @@
+// The handlers for the unary `Kv` methods that work on key ranges: scans, watch polls and
+// snapshots. Each one makes a single page request to the coordinator.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
@@ -13,7 +16,7 @@ import type { UnaryContext } from './handlers.js';
 
 const DEFAULT_LIMIT = 1_000;
 
-/** The unary call `Kv.Scan`. */
+/** Handles `Kv.Scan`. A nonzero `momentMs` reads from the snapshot of that time. */
 export async function answerScan(
   backend: KvBackend,
   request: v1.ScanRequest,
@@ -32,7 +35,7 @@ export async function answerScan(
   };
 }
 
-/** The unary call `Kv.Changes`. */
+/** Handles `Kv.Changes`, one long poll of a watch. */
 export async function answerChanges(
   backend: KvBackend,
   request: v1.ChangesRequest,
@@ -47,12 +50,16 @@ export async function answerChanges(
   return { changes, token, reset, resolvedMs };
 }
 
-/** The unary call `Kv.Hold`. */
+/**
+ * Handles `Kv.Hold`, which creates or retains a cluster-wide snapshot, or releases it if `letGo` is
+ * set.
+ */
 export async function answerHold(
   backend: KvBackend,
   { momentMs, letGo }: v1.HoldRequest,
   context: UnaryContext,
 ): Promise<v1.HoldResponse.$Properties> {
+  // An empty request has the default range, which covers all keys.
   const allKeys = rangeOf(v1.ScanRequest.decode(NO_BYTES), context);
   const step = letGo ? 'let-go' : 'hold';
   const hold = { ...allKeys, kind: 'snapshot', step, momentMs, valuesAfterMs: 0 } as const;
@@ -78,6 +85,7 @@ function rangeOf(request: v1.ScanRequest | v1.ChangesRequest, context: UnaryCont
   };
 }
 
+/** Reads one page within the connection's memory budget. Throws if the request fails. */
 async function pageOf(
   backend: KvBackend,
   request: PageRequest,

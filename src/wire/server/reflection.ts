@@ -21,8 +21,9 @@ type Method = MethodDefinition<unknown, unknown> & { readonly handle: Handler };
 const methods = new Map<string, Method>();
 
 /**
- * Adds reflection, for tools such as grpcurl. Reading the proto files would be most of the work of
- * a node's start, and few nodes are ever asked. So the library is loaded at the first call.
+ * Adds gRPC server reflection, for tools such as grpcurl. Parsing the proto files would dominate a
+ * node's startup time, and few nodes ever receive such a call. So the library is loaded on the
+ * first call.
  */
 export function addReflection(server: Pick<Server, 'addService'>): void {
   for (const version of ['v1', 'v1alpha']) {
@@ -41,11 +42,15 @@ export function addReflection(server: Pick<Server, 'addService'>): void {
   }
 }
 
+/**
+ * Returns the library's implementation of a reflection method, and loads the library if necessary.
+ */
 function methodAt(path: string): Method {
   if (methods.size === 0) {
     const { ReflectionService } = require('@grpc/reflection') as typeof Reflection;
     const fileDescriptorProtos = Object.entries(PROTO_FILES).map(describeFile);
-    // Of a package definition, the library reads only the descriptors of its types.
+    // The library reads only the file descriptors from a package definition, so one dummy type is
+    // enough.
     const format = 'Protocol Buffer 3 EnumDescriptorProto';
     new ReflectionService({ all: { format, type: {}, fileDescriptorProtos } }).addToServer({
       addService(service, handlers) {
@@ -58,7 +63,10 @@ function methodAt(path: string): Method {
   return methods.get(path) as Method;
 }
 
-/** The encoded FileDescriptorProto. That of `@grpc/proto-loader` is refused by other languages. */
+/**
+ * Returns the encoded FileDescriptorProto. Other languages reject the one that `@grpc/proto-loader`
+ * produces.
+ */
 function describeFile([name, url]: [string, URL]): Buffer {
   const { parse } = require('protobufjs-8') as typeof Protobuf;
   const { FileDescriptorProto } = require('protobufjs-8/ext/descriptor.js') as typeof Descriptor;
@@ -69,7 +77,10 @@ function describeFile([name, url]: [string, URL]): Buffer {
   return Buffer.from(FileDescriptorProto.encode({ ...file, name }).finish());
 }
 
-/** The type of a map `some_texts` must be named `SomeTextsEntry`. protobufjs says `Some_texts`. */
+/**
+ * Fixes the names of map entry types. For a map `some_texts` it must be `SomeTextsEntry`, but
+ * protobufjs generates `Some_texts`.
+ */
 function nameMapEntries({ field = [], nestedType = [] }: Descriptor.IDescriptorProto): void {
   for (const nested of nestedType) {
     nameMapEntries(nested);

@@ -6,7 +6,11 @@ import type { LinkFaults } from '../links/link-faults.js';
 import type { v1 } from '../messages/messages.js';
 import { codeToWire, outcomeToWire, toKvError } from '../messages/status.js';
 
-/** Sends the answers of a channel's host, unless an injected fault drops or delays them. */
+/**
+ * The base class of the hosts that execute calls from SDKs and peers. It sends their responses on
+ * the channel (the gRPC stream that carried the call), unless an injected network fault drops or
+ * delays them.
+ */
 export class Replier {
   constructor(private readonly ports: { readonly faults: LinkFaults; readonly timers: Timers }) {}
 
@@ -17,7 +21,7 @@ export class Replier {
     else timers.after(faults.delayMs, () => channel.answer(answer));
   }
 
-  /** For a call that succeeded without any data. */
+  /** Responds to a call that succeeded without any data. */
   succeeded(channel: ServerChannel, id: number): void {
     const { faults } = this.ports;
     if (faults.delayMs > 0 || faults.dropsTo(channel.peerNodeId)) this.reply(channel, { id });
@@ -28,7 +32,9 @@ export class Replier {
     this.reply(channel, failedAnswer(id, toKvError(thrown)));
   }
 
-  /** For a kind of call that this release does not know, or that the channel does not take. */
+  /**
+   * Rejects a kind of call that this release does not know, or that this channel does not accept.
+   */
   protected refuseKind(channel: ServerChannel, { id, kind }: v1.Call): void {
     const message = `kind: ${kind} is not a call that this channel takes`;
     this.reply(channel, { id, code: codeToWire('NOT_SUPPORTED'), message });
@@ -42,7 +48,7 @@ export class Replier {
     answer
       .catch((error: unknown) => failedAnswer(call.id, toKvError(error)))
       .then((given) => this.reply(channel, given))
-      // Never reached, but every promise must have a handler.
+      // This is never reached, but every promise must have a rejection handler.
       .catch(() => {});
   }
 }

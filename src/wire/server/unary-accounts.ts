@@ -1,3 +1,6 @@
+// Memory accounting for unary gRPC calls. Each connection gets accounts in the node's shared memory
+// budget, so that one client's large requests or unread responses cannot exhaust the node's memory.
+
 import type { Http2Session, Http2Stream } from 'node:http2';
 import { ServerInterceptingCall, type ServerInterceptor } from '@grpc/grpc-js';
 import { ByteAccount, SMALL_BYTES, type ByteBudget } from '../../core/byte-budget.js';
@@ -7,30 +10,39 @@ import { MESSAGE_PREFIX_BYTES } from '../channel/frame-writer.js';
 import { streamOf, type ServerCall } from '../channel/http2-streams.js';
 import { toGrpcStatus } from './grpc-status.js';
 
-/** What the calls of one connection hold, apart from its channels. */
+/** The memory that one connection's calls hold, excluding its bidirectional streams. */
 interface Accounts {
-  /** For the work of calls, and for their answers until those have left. */
+  /** The bytes of executing calls, and of their responses until those have been sent. */
   readonly calls: ByteAccount;
-  /** For the first window of each request, which comes unasked. Nothing waits for these bytes. */
+  /**
+   * The first flow-control window of each request, which the client may send without permission.
+   * Nothing waits for these bytes.
+   */
   readonly windows: ByteAccount;
-  /** For the rest of requests. Work must not wait for these bytes, because only work frees them. */
+  /**
+   * The remainder of large requests. Only executing a call frees these bytes, so execution must
+   * never wait for them.
+   */
   readonly uploads: ByteAccount;
 }
 
 const accountsOf = new WeakMap<object, Accounts>();
 
-/** The account of the connection on which a call with a single request has come. */
+/**
+ * Returns the `calls` account of the connection on which a unary or server-streaming call arrived.
+ */
 export function accountOf(call: ServerCall): ByteAccount {
   return (accountsOf.get(streamOf(call)) as Accounts).calls;
 }
 
 /**
- * Sees each call with a single request before its message, and gives it the accounts of its
- * connection. grpc-js receives a request whole, so a large one is paused until it has room.
+ * Creates the interceptor that links each call with a single request to its connection's accounts,
+ * before the request is read. grpc-js buffers a whole request, so a large one is paused until the
+ * budget has memory for it.
  *
- * grpc-js would also start the handler of a call whose deadline has passed before its request ended,
- * and never emit `cancelled` on it. A ServerInterceptingCall drops such a call. So every handler gets
- * that event at the end of its call, and may give back then what it has taken.
+ * grpc-js would also start the handler of a call whose deadline passed before its request ended,
+ * and never emit `cancelled` for it. Wrapping it in a ServerInterceptingCall drops such a call. So
+ * every handler receives that event when its call ends, and can release its memory then.
  */
 export function unaryAccounts(
   budget: ByteBudget,
@@ -58,11 +70,13 @@ export function unaryAccounts(
     accountsOf.set(stream, accounts);
     const { windows, uploads } = accounts;
     stream.prependOnceListener('data', (chunk: Buffer) => {
+      // Read the request's length from the gRPC message prefix.
       const bytes = chunk.length < MESSAGE_PREFIX_BYTES ? 0 : chunk.readUInt32BE(1);
       if (bytes <= SMALL_BYTES || bytes > maxMessageBytes) return;
-      // The rest of a call that has ended is dropped. A paused stream would never close.
+      // Discard the remaining data once the call has ended, because a paused stream would never
+      // close.
       stream.once('finish', () => stream.removeAllListeners('data').resume());
-      // One connection alone cannot crowd the buffers.
+      // Limit this connection's share, so that it cannot fill the buffers by itself.
       const { connectionBytes, bufferBytes } = budget.limits;
       if (windows.bufferBytes > (budget.isCrowded ? connectionBytes : bufferBytes / 4)) {
         const why = 'this connection has too many large requests in progress';

@@ -1,15 +1,21 @@
+// Reads the identity and validity period from an X.509 certificate. A Quorate certificate names its
+// holder in a SPIFFE-style URI: quorate://CLUSTER/ROLE/NAME.
+
 import type { X509Certificate } from 'node:crypto';
 import type { Principal } from '../../core/access/caller.js';
 
 export const NODE_ROLE = 'node';
 
-/** When a certificate is valid, in milliseconds since 1970. */
+/** A certificate's validity period, in milliseconds since the Unix epoch. */
 export interface Validity {
   readonly notBeforeMs: number;
   readonly notAfterMs: number;
 }
 
-/** What a certificate states. It proves nothing until OpenSSL has verified the certificate. */
+/**
+ * The identity that a certificate states. It proves nothing until OpenSSL has verified the
+ * certificate.
+ */
 export interface Holder extends Principal, Validity {
   readonly cluster: string;
 }
@@ -17,9 +23,13 @@ export interface Holder extends Principal, Validity {
 const URI = /^URI:quorate:\/\/([\w.-]{1,64})\/([\w.-]{1,64})\/([\w.-]{1,64})$/;
 export const URI_RULE = 'exactly one URI quorate://CLUSTER/ROLE/NAME';
 
-/** Undefined unless the certificate has exactly one URI of Quorate, and that one is well-formed. */
+/**
+ * Returns undefined unless the certificate has exactly one Quorate URI, and that URI is
+ * well-formed.
+ */
 export function holderOf(certificate: X509Certificate): Holder | undefined {
-  // Node.js quotes a name that contains a comma, and escapes the comma. So no name is split here.
+  // Node.js quotes a name that contains a comma, and escapes the comma, so this never splits a
+  // name.
   const names = (certificate.subjectAltName ?? '').split(', ');
   const [uri = '', second] = names.filter((name) => /^URI:"?quorate:/i.test(name));
   const match = URI.exec(uri);
@@ -32,12 +42,17 @@ export function validityOf({ validFrom, validTo }: X509Certificate): Validity {
   return { notBeforeMs: Date.parse(validFrom), notAfterMs: Date.parse(validTo) };
 }
 
-/** Whether the last fifth of its life has begun. Warnings begin then. */
+/**
+ * Returns whether the last fifth of the validity period has begun, which is when warnings start.
+ */
 export function endsSoon({ notBeforeMs, notAfterMs }: Validity, nowMs: number): boolean {
   return notAfterMs - nowMs <= (notAfterMs - notBeforeMs) / 5;
 }
 
-/** Why the dates rule the certificate out. Names both times, because either clock may be wrong. */
+/**
+ * Explains why the certificate is not valid at `nowMs`, or returns undefined. The message includes
+ * both times, because either clock may be wrong.
+ */
 export function dateProblem(whose: string, validity: Validity, nowMs: number): string | undefined {
   const { notBeforeMs, notAfterMs } = validity;
   if (notBeforeMs <= nowMs && nowMs < notAfterMs) return undefined;
@@ -48,7 +63,7 @@ export function dateProblem(whose: string, validity: Validity, nowMs: number): s
   return `the certificate of ${whose} ${what}, and it is ${toSecond(nowMs)} now`;
 }
 
-/** `2026-12-17T09:30:00Z`. Certificates have no finer times. */
+/** Formats a time as `2026-12-17T09:30:00Z`. Certificate times have a resolution of one second. */
 export function toSecond(ms: number): string {
   return Number.isNaN(ms) ? 'an unreadable time' : `${new Date(ms).toISOString().slice(0, -5)}Z`;
 }
@@ -57,7 +72,10 @@ export function isSignedBy(certificate: X509Certificate, issuer: X509Certificate
   return certificate.checkIssued(issuer) && certificate.verify(issuer.publicKey);
 }
 
-/** Identifies a CA by its key, which stays the same when its certificate is renewed. */
+/**
+ * Returns the public key in base64. It identifies a CA, because it stays the same when the CA's
+ * certificate is renewed.
+ */
 export function publicKeyOf({ publicKey }: X509Certificate): string {
   return publicKey.export({ type: 'spki', format: 'der' }).toString('base64');
 }

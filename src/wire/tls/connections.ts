@@ -13,16 +13,16 @@ export interface SecurityPorts extends Omit<SystemPorts, 'clock'> {
   readonly limits: ConnectionLimits;
   readonly revocations: Revocations;
   readonly audit: AuditLog;
-  /** Without injected skew, because OpenSSL checks dates by the clock of the machine. */
+  /** A clock without injected skew, because OpenSSL checks dates against the machine's clock. */
   readonly clock: Clock;
 }
 
 /** An open connection of this node, in either direction. */
 export interface OpenConnection extends Caller {
   readonly principal: Holder | undefined;
-  /** Whether this node has opened it. */
+  /** Whether this node opened the connection. */
   readonly outgoing: boolean;
-  /** Takes no new calls, and closes when those in flight are answered. */
+  /** Stops accepting new calls, and closes when those in flight have completed. */
   drain(): void;
   destroy(): void;
 }
@@ -33,19 +33,25 @@ interface Age {
 }
 
 /**
- * The open connections of a node. TLS checks a certificate only once, at the handshake. So a
- * connection is retired when that check is out of date, and the other side connects again.
+ * Tracks a node's open connections and their certificates, and enforces the limits on clients. TLS
+ * checks a certificate only during the handshake. So when that check is out of date, the connection
+ * is retired: it is drained after a random delay, and the other side reconnects.
  */
 export class Connections {
   readonly #open = new Map<OpenConnection, Age>();
-  /** The certificate that each node has shown last. Its older connections may have another. */
+  /**
+   * The latest certificate that each node has presented. Its older connections may have used
+   * another.
+   */
   readonly #nodes = new Map<string, Holder>();
   readonly #nodeAddresses = new Map<string, string>();
   #knownAddresses = new Set<string>();
 
   constructor(private readonly ports: SecurityPorts) {}
 
-  /** Why this holder may not have another connection. */
+  /**
+   * Returns why this certificate's holder may not open another connection, or undefined if it may.
+   */
   refusalOf(holder: Holder): Refusal | undefined {
     const { revocations, limits } = this.ports;
     const revoked = revocations.refusalOf(holder);
@@ -77,19 +83,19 @@ export class Connections {
     this.#open.delete(connection);
   }
 
-  /** Whether a node was last seen at this IP address. */
+  /** Returns whether a node was last seen at this IP address. */
   isNode(address: string): boolean {
     return this.#knownAddresses.has(address);
   }
 
-  /** For each connection with TLS, the certificate that the other side uses. */
+  /** Returns the other side's current certificate for each TLS connection. */
   holders(): Holder[] {
     return [...this.#open.keys()].flatMap(({ principal }) =>
       principal === undefined ? [] : this.#present(principal),
     );
   }
 
-  /** For each connection without TLS, the IP address that it comes from. */
+  /** Returns the remote IP address of each connection without TLS. */
   plainAddresses(): string[] {
     return [...this.#open.keys()].filter(({ principal }) => principal === undefined).map(addressOf);
   }
@@ -105,8 +111,9 @@ export class Connections {
   }
 
   /**
-   * Retires clients whose certificates have ended or end soon. Nodes stay connected: an expired
-   * certificate is no sign of an attack, and must not cost a quorum.
+   * Retires the connections of clients whose certificates have expired or expire soon. Nodes stay
+   * connected, because an expired certificate is not evidence of an attack, and must not cause a
+   * loss of quorum.
    */
   retireEnding(): void {
     const { clock, limits } = this.ports;
@@ -119,7 +126,7 @@ export class Connections {
 
   /**
    * Makes other nodes reconnect, so that they see this node's new certificate. A node stays
-   * connected if its own certificate ends too soon for another handshake.
+   * connected if its own certificate expires too soon for another handshake.
    */
   retireNodes(): void {
     const { clock, limits } = this.ports;
@@ -130,7 +137,7 @@ export class Connections {
     );
   }
 
-  /** Makes everybody prove their identity again, because a CA is no longer trusted. */
+  /** Makes all TLS connections authenticate again, because a CA is no longer trusted. */
   retireAll(): void {
     this.#retire(() => true);
   }
@@ -152,12 +159,15 @@ export class Connections {
   }
 }
 
-/** The remote `ADDRESS:PORT`, as `getPeer` of gRPC writes it. */
+/** Returns the remote `ADDRESS:PORT`, in the format of gRPC's `getPeer`. */
 export function fromOf({ remoteAddress, remotePort }: Socket): string {
   return `${remoteAddress}:${remotePort}`;
 }
 
-/** The IP address alone. A socket that listens on `::` writes IPv4 addresses with a prefix. */
+/**
+ * Returns the IP address without the port, and without the prefix that a socket listening on `::`
+ * adds to IPv4 addresses.
+ */
 export function addressOf({ from }: Pick<Caller, 'from'>): string {
   return from.replace(/^::ffff:(?=\d+\.)|:\d+$/g, '');
 }

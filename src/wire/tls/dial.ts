@@ -8,28 +8,35 @@ import type { IdentitySource } from './identity-source.js';
 import { provenHolder } from './proven-holder.js';
 import { NO_ROOM, peek, refusalIn } from './refusal.js';
 
-/** How the connecting side proves who it is, and what it requires of the node. */
+/** The identity with which the connecting side authenticates, and what it requires of the node. */
 export interface DialOptions {
   readonly identity: IdentitySource;
-  /** Further checks of a node of this cluster. Returns the reason to refuse it, if there is one. */
+  /**
+   * Further checks on a verified node of this cluster. Returns the reason to refuse it, or
+   * undefined.
+   */
   readonly admit?: (holder: Holder, socket: TLSSocket) => string | undefined;
-  /** Whether to go on without TLS if the node has none. Only between nodes, during a migration. */
+  /**
+   * Whether to continue without TLS if the node does not use it. Only for connections between
+   * nodes, during a migration to TLS.
+   */
   readonly allowPlain?: boolean;
 }
 
-/** Receives each further socket, so that the caller can destroy it at any time. */
+/** Hands each new socket to the caller, so that the caller can destroy it at any time. */
 export type OwnSocket = <S extends Socket>(socket: S) => S;
 
-/** OpenSSL's error codes for an answer that is not TLS. */
+/** OpenSSL's error codes for a response that is not TLS. */
 const NOT_TLS = /^ERR_SSL_(?:WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG)$/;
 
 /**
- * Turns a new TCP connection into one on which both sides have accepted each other. Nothing but the
- * handshake is sent before. Rejects with a KvError if either side refuses.
+ * Performs the client side of mutual TLS on a new TCP connection, and resolves when both sides have
+ * accepted each other. Nothing but the handshake is sent before then. Rejects with a KvError if
+ * either side refuses.
  *
- * Destroy a TLS socket before the TCP socket below it, never after. In the other order Node.js 20
- * frees the state of TLS at once, also during a callback of that socket, and crashes when the
- * callback returns. Any code after an `await` may be running in such a callback.
+ * Always destroy a TLS socket before its underlying TCP socket. Otherwise Node.js 20 frees the TLS
+ * state immediately, even during a callback of that socket, and crashes when the callback returns.
+ * Any code after an `await` may be running in such a callback.
  */
 export async function dial(
   tcp: Socket,
@@ -46,15 +53,17 @@ export async function dial(
       socket: tcp,
       secureContext: context,
       ALPNProtocols: ['h2'],
-      // `provenHolder` refuses whatever OpenSSL has not verified, and can say why.
+      // `verifyPeerCertificate` rejects whatever OpenSSL has not verified, and gives a reason.
       rejectUnauthorized: false,
-      // The URI replaces the host name, because members can move.
+      // The certificate's URI is checked instead of the host name, because members can change
+      // address.
       checkServerIdentity: () => undefined,
     }),
   );
   try {
     await once(socket, 'secureConnect');
-    // A handshake that began before a rotation may rest on a CA that is no longer trusted.
+    // A handshake that began before a certificate rotation may rely on a CA that is no longer
+    // trusted.
     if (options.identity.identity.context !== context)
       throw new Error('the identity file was replaced during the handshake');
     const holder = provenHolder(socket, self.cluster, systemClock.wallMs());
@@ -63,7 +72,8 @@ export async function dial(
       throw refuse(`${holder.name} has the role ${holder.role}, not node`);
     const why = options.admit?.(holder, socket);
     if (why !== undefined) throw refuse(why);
-    // In TLS 1.3 the node checks the client after the handshake. It then begins HTTP/2, or refuses.
+    // In TLS 1.3, the node verifies the client only after the client's handshake has completed. It
+    // then either starts HTTP/2 or sends a refusal.
     const refusal = refusalIn(await peek(socket), endpoint);
     if (refusal !== undefined) throw refusal;
     return socket;

@@ -7,25 +7,32 @@ import { NODE_ROLE, type Holder } from './certificate.js';
 import { parseIdentity, problemOf, type Identity } from './identity.js';
 
 const MAX_FILE_BYTES = 256 * 1024;
-/** What cert-manager and Vault write. */
+/** The files that cert-manager and Vault write to a folder. */
 const FOLDER_FILES = ['tls.key', 'tls.crt', 'ca.crt'] as const;
-/** An identity in base64 looks like a path, but must not appear in an error. */
+/**
+ * Matches a base64-encoded identity. It could be mistaken for a path, but must never appear in an
+ * error message.
+ */
 const ENCODED = /[\w+/=\s]{160}/;
 
 /**
- * An identity file, a folder or PEM text, and the last good identity in it. A file can be replaced
- * at any time. While it is missing, half-written or invalid, the identity before it stays in use.
+ * Loads a TLS identity (private key, certificate and CAs) from a file, a folder or PEM text, and
+ * reloads it on request. A file can be replaced at any time. While it is missing, half-written or
+ * invalid, the last valid identity stays in use.
  */
 export class IdentitySource {
   /** Names the source in messages. */
   readonly label: string;
   readonly #path: string | undefined;
   #text: string;
-  /** Has the private key, so it must not show when this object is printed. */
+  /** Contains the private key, so it must not appear when this object is printed. */
   #identity: Identity;
   #problem: string | undefined;
 
-  /** Throws INVALID_ARGUMENT. Does not check dates: the other side's clock decides on them. */
+  /**
+   * Throws INVALID_ARGUMENT if the identity cannot be loaded. Dates are not checked, because the
+   * other side's clock determines whether they are valid.
+   */
   constructor(given: string) {
     const isText = given.includes('-----');
     this.label = isText || ENCODED.test(given) ? 'the given text' : given;
@@ -42,17 +49,17 @@ export class IdentitySource {
     return this.#identity;
   }
 
-  /** The path or the text, from which another source can be made. */
+  /** The path or PEM text, from which an equivalent source can be created. */
   get given(): string {
     return this.#path ?? this.#text;
   }
 
-  /** Why the last {@link refresh} could not take what is in the file. */
+  /** Why the last {@link refresh} could not load the file, or undefined if it could. */
   get problem(): string | undefined {
     return this.#problem;
   }
 
-  /** Reads the file again. Returns the same object as before unless it took a new identity. */
+  /** Reads the file again. Returns the same object as before unless a new identity was loaded. */
   refresh(): Identity {
     try {
       const text = this.#path === undefined ? this.#text : readPem(this.#path);
@@ -64,14 +71,15 @@ export class IdentitySource {
     return this.#identity;
   }
 
-  /** The file with the private key, if other users of this machine may read it. */
+  /** Returns the path of the private key's file if other users of this machine can read it. */
   exposedFile(): string | undefined {
     if (this.#path === undefined || process.platform === 'win32') return undefined;
     const file = statSync(this.#path).isDirectory()
       ? join(this.#path, FOLDER_FILES[0])
       : this.#path;
     const { mode, uid, gid } = statSync(file);
-    // Kubernetes mounts secrets as root's, so a process can read them only through its group.
+    // Kubernetes mounts secrets as owned by root, so a process can read them only through its
+    // group.
     const needsGroup = uid !== process.geteuid?.() && process.getgroups?.().includes(gid) === true;
     return (mode & (needsGroup ? 0o004 : 0o044)) === 0 ? undefined : file;
   }
@@ -87,12 +95,18 @@ export class IdentitySource {
   }
 }
 
-/** What must stay the same when a file is replaced. A client may get another role. */
+/**
+ * Describes the parts of an identity that must not change when its file is replaced. A client's
+ * role may change.
+ */
 function whoIs({ role, name, cluster }: Holder): string {
   return `${role === NODE_ROLE ? 'node' : 'client'} ${name} of cluster ${cluster}`;
 }
 
-/** The text of a file, or of the three files of a folder. Its errors do not repeat the path. */
+/**
+ * Reads a PEM file, or concatenates the three files of a folder. Its errors do not include the
+ * path.
+ */
 export function readPem(path: string): string {
   let what = 'it';
   try {
@@ -103,7 +117,7 @@ export function readPem(path: string): string {
     }).join('\n');
   } catch (cause) {
     const { errno = 0, code, message } = cause as NodeJS.ErrnoException;
-    // Bun and Deno lack this function, and could not load a module that imports it by name.
+    // Bun and Deno lack this function, and could not load a module that imported it by name.
     const why = util.getSystemErrorMap?.().get(errno)?.[1] ?? code ?? message;
     throw new Error(`${what} cannot be read: ${why}`, { cause });
   }
@@ -111,7 +125,7 @@ export function readPem(path: string): string {
 
 function readSmallFile(path: string): string {
   const stats = statSync(path);
-  // Reading a pipe could block the process for ever.
+  // Reading a pipe could block the process forever.
   if (!stats.isFile()) throw new Error('not a regular file');
   if (stats.size > MAX_FILE_BYTES) throw new Error(`larger than ${MAX_FILE_BYTES / 1024} KiB`);
   const bytes = readFileSync(path);

@@ -1,3 +1,6 @@
+// Parses and validates an identity file: PEM text with a private key, its certificate, the trusted
+// CAs and, optionally, the cluster's member list.
+
 import { createPrivateKey, X509Certificate, type KeyObject } from 'node:crypto';
 import { createSecureContext, type SecureContext, type SecureContextOptions } from 'node:tls';
 import {
@@ -10,16 +13,19 @@ import {
   type Holder,
 } from './certificate.js';
 
-/** Who somebody is, whom they trust, and where their cluster is. */
+/** The TLS credentials of a node or client, the CAs that it trusts, and its cluster's addresses. */
 export interface Identity extends Pick<PemContents, 'members' | 'founders'> {
   readonly holder: Holder;
   readonly certificate: X509Certificate;
-  /** The CAs that vouch for the certificate, from its issuer up to the root. */
+  /** The certificate's chain of CAs, from its issuer up to the root. */
   readonly issuers: readonly X509Certificate[];
   /** The trusted root CAs. There are two while the CA is being replaced. */
   readonly roots: readonly X509Certificate[];
   readonly context: SecureContext;
-  /** Contains the private key. A function, so that printing an identity cannot reveal it. */
+  /**
+   * The result contains the private key. This is a function so that printing an identity cannot
+   * reveal the key.
+   */
   tlsOptions(): SecureContextOptions;
 }
 
@@ -28,15 +34,20 @@ export interface PemContents {
   readonly certificates: readonly X509Certificate[];
   /** `ID=HOST:PORT/ZONE,...`, if the file has a member list. */
   readonly members: string | undefined;
-  /** The members of the first start, if nodes have been added since. */
+  /** The cluster's original members, if nodes have been added since its first start. */
   readonly founders?: string | undefined;
 }
 
 const BLOCK = /-----BEGIN ([A-Z\d ]+)-----([^-]*)-----END \1-----/g;
+/** The OIDs of the extended key usages serverAuth and clientAuth. */
 const SERVER_AND_CLIENT_AUTH = ['1.3.6.1.5.5.7.3.1', '1.3.6.1.5.5.7.3.2'];
 
-/** Throws an Error that says what is wrong. No message quotes the text, which holds a secret. */
+/**
+ * Throws an Error that describes the problem. No message quotes the text, because it contains a
+ * secret.
+ */
 export function parsePem(text: string): PemContents {
+  // Matches both `BEGIN ENCRYPTED PRIVATE KEY` and the legacy header `Proc-Type: 4,ENCRYPTED`.
   if (/(?:BEGIN |4,)ENCRYPTED/.test(text)) {
     throw new Error('its private key is encrypted; decrypt it with `openssl pkey`');
   }
@@ -64,7 +75,10 @@ export function parsePem(text: string): PemContents {
   };
 }
 
-/** As {@link parsePem}, and checks that the parts belong together. Ignores order and dates. */
+/**
+ * Like {@link parsePem}, but also checks that the key, certificate and CAs match. Their order and
+ * dates are not checked.
+ */
 export function parseIdentity(text: string): Identity {
   const { keys, certificates, members, founders } = parsePem(text);
   const [key] = keys;
@@ -77,7 +91,8 @@ export function parseIdentity(text: string): Identity {
   if (keys.length > 1) throw new Error('it has more than one private key');
   const holder = holderOf(certificate);
   if (holder === undefined) throw new Error(`its certificate must have ${URI_RULE}`);
-  // A bundle may still have the earlier certificate of a renewed CA. The one that ends last counts.
+  // A bundle may still contain the old certificate of a renewed CA. Prefer the one that expires
+  // last.
   const authorities = certificates
     .filter(({ ca }) => ca)
     .sort((a, b) => validityOf(b).notAfterMs - validityOf(a).notAfterMs);
@@ -105,7 +120,9 @@ function issuersOf(
   return [issuer, ...issuersOf(issuer, others, roots)];
 }
 
-/** Why others would refuse this identity now; undefined if they would not. */
+/**
+ * Returns why others would refuse this identity at `nowMs`, or undefined if they would accept it.
+ */
 export function problemOf(
   { holder, certificate, issuers }: Identity,
   nowMs: number,
@@ -121,7 +138,7 @@ export function problemOf(
   ].find((problem) => problem !== undefined);
 }
 
-/** The `HOST:PORT,...` of the member list. */
+/** Returns the addresses in the member list, as `HOST:PORT,...`. */
 export function endpointsOf({ members }: Identity): string | undefined {
   return members?.replaceAll(/[^,=]*=|\/[^,]*/g, '');
 }

@@ -17,16 +17,23 @@ import { Strangers, type Stranger } from './strangers.js';
 
 /** The first byte of every TLS connection. */
 const TLS_HANDSHAKE = 0x16;
-/** Closing a socket with unread bytes resets it, and the client may then lose the refusal. */
+/**
+ * How long a refused connection stays open. Closing a socket with unread bytes resets it, and the
+ * client may then lose the refusal.
+ */
 const LINGER_MS = 1_000;
 const NEEDS_IDENTITY =
   'it accepts only TLS. Give an identity file with QUORATE_IDENTITY or --identity';
 
-/** A TCP connection, from its arrival until it is closed. */
+/** An incoming TCP connection, from its arrival until it closes. */
 interface Arrival extends Stranger {
+  /** The remote `ADDRESS:PORT`. */
   readonly from: string;
   readonly tcp: Socket;
-  /** What to destroy: TLS once that is established, and never `tcp` below it. `dial` says why. */
+  /**
+   * The socket to destroy. Once TLS is established, this is the TLS socket: destroying `tcp` first
+   * can crash Node.js 20.
+   */
   top: Socket;
   /** Set when the handshake begins. From then on, only TLS may write to the socket. */
   inHandshake?: true;
@@ -34,10 +41,16 @@ interface Arrival extends Stranger {
   connection?: OpenConnection;
 }
 
-/** Guards the port of a node with an identity. gRPC gets only the connections accepted here. */
+/**
+ * Authenticates the incoming connections of a node that uses TLS. It detects TLS from the first
+ * byte, rate-limits handshakes, and verifies the client's certificate. Only accepted connections
+ * are passed to grpc-js.
+ */
 export class Listener {
   readonly #strangers: Strangers;
-  /** By remote `ADDRESS:PORT`, which is all that gRPC tells a handler about its connection. */
+  /**
+   * Keyed by remote `ADDRESS:PORT`, which is all that gRPC tells a handler about its connection.
+   */
   readonly #arrivals = new Map<string, Arrival>();
   #tls: { readonly identity: Identity; readonly server: TlsServer } | undefined;
 
@@ -56,20 +69,20 @@ export class Listener {
     return this.#arrivals.get(from)?.connection;
   }
 
-  /** Call this when no more connections arrive. */
+  /** Closes the unauthenticated connections. Call this once the port has stopped accepting. */
   stop(): void {
     this.#strangers.stop();
   }
 
-  /** Closes the connections that are left. */
+  /** Closes all remaining connections. */
   destroy(): void {
     for (const { top } of this.#arrivals.values()) top.destroy();
   }
 
   onArrival(tcp: Socket): void {
     const from = fromOf(tcp);
-    // One remote port can be connected to two addresses of this machine. Calls on the second
-    // connection would get the rights of the first.
+    // One remote port can connect to two addresses of this machine. Reject the second connection,
+    // or its calls would get the permissions of the first.
     if (tcp.remotePort === undefined || this.#arrivals.has(from)) {
       tcp.destroy();
       return;
@@ -109,7 +122,10 @@ export class Listener {
     }
   }
 
-  /** Makes handshakes with the present identity. It listens on no port. */
+  /**
+   * Returns the TLS server that performs handshakes with the current identity. It does not listen
+   * on a port.
+   */
   #tlsServer(): TlsServer {
     const { identity } = this.security;
     if (this.#tls?.identity === identity) return this.#tls.server;
@@ -117,9 +133,10 @@ export class Listener {
       ...identity.tlsOptions(),
       ALPNProtocols: ['h2'],
       requestCert: true,
-      // Node.js would drop a refused client without a word. `provenHolder` refuses it instead.
+      // Node.js would drop a rejected client without a reason. `verifyPeerCertificate` rejects it
+      // instead.
       rejectUnauthorized: false,
-      // A resumed session would count as authorized, although its certificate has expired since.
+      // A resumed session would count as authorized even if its certificate has since expired.
       secureOptions: constants.SSL_OP_NO_TICKET,
     });
     server.on('secureConnection', (socket) => this.#onHandshake(socket, identity));
@@ -136,7 +153,8 @@ export class Listener {
     const { identity, connections, ports } = this.security;
     const arrival = this.#arrivals.get(fromOf(socket));
     socket.on('error', () => socket.destroy());
-    // A handshake that began before a rotation may rest on a CA that is no longer trusted.
+    // A handshake that began before a certificate rotation may rely on a CA that is no longer
+    // trusted.
     if (arrival === undefined || checkedBy !== identity) {
       socket.destroy();
       return;
@@ -152,7 +170,7 @@ export class Listener {
     else this.#refuse(arrival, socket, refusal, holder);
   }
 
-  /** Sends the reason and closes. Until then the connection counts as a stranger. */
+  /** Sends the reason and closes. Until it has closed, the connection counts as unauthenticated. */
   #refuse({ from }: Arrival, socket: Socket, refusal: Refusal, principal?: Holder): void {
     const { identity, ports } = this.security;
     ports.audit.record({ audit: 'refused', principal, from, message: refusal.why });
@@ -168,8 +186,8 @@ export class Listener {
     const { from, tcp } = arrival;
     if (tcp.destroyed) return;
     this.#strangers.remove(arrival);
-    // gRPC can drain only all connections of an injector, so each has its own. "Insecure" means
-    // that gRPC adds no TLS of its own.
+    // grpc-js can drain only all the connections of an injector together, so each connection gets
+    // its own. "Insecure" means that grpc-js adds no TLS of its own.
     const injector = this.grpc.createConnectionInjector(ServerCredentials.createInsecure());
     const connection: OpenConnection = {
       from,

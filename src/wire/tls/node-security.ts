@@ -13,11 +13,11 @@ import type { DialOptions } from './dial.js';
 import { problemOf, type Identity } from './identity.js';
 import type { IdentitySource } from './identity-source.js';
 
-/** Names and addresses of clients are unbounded, and a status must stay small. */
+/** The limit on certificates and client addresses in a status report, which must stay small. */
 const MAX_REPORTED = 64;
 const WARN_AGAIN_MS = 86_400_000;
 
-/** Throws INVALID_ARGUMENT unless this node can serve with the identity now. */
+/** Throws INVALID_ARGUMENT unless the identity belongs to this node and is currently valid. */
 export function checkNodeIdentity(
   { identity, label }: IdentitySource,
   self: { readonly cluster: string; readonly node: string },
@@ -31,12 +31,17 @@ export function checkNodeIdentity(
   if (problem !== undefined) throw invalidArgument('identity', `${label}: ${problem}`);
 }
 
-/** The identity of a running node: follows its file, and watches all certificates in use. */
+/**
+ * Manages the TLS identity (key, certificate and CAs) of a running node. It reloads the identity
+ * file when it changes, closes connections whose credentials are out of date, and warns about
+ * certificates that expire soon.
+ */
 export class NodeSecurity {
   readonly connections: Connections;
   readonly #source: IdentitySource;
   #identity: Identity;
   #problem: string | undefined;
+  /** When the last warning was logged for each certificate that expires soon, by `role/name`. */
   #warnedAtMs = new Map<string, number>();
 
   constructor(
@@ -54,12 +59,18 @@ export class NodeSecurity {
     return this.#identity;
   }
 
-  /** False while an operator has something to do: a certificate ends soon, or the file is bad. */
+  /**
+   * False while an operator needs to act: a certificate expires soon, or the identity file is
+   * invalid.
+   */
   get healthy(): boolean {
     return this.#problem === undefined && this.#warnedAtMs.size === 0;
   }
 
-  /** Watches until the returned function is called. */
+  /**
+   * Starts the periodic checks and the enforcement of revocations. Returns a function that stops
+   * them.
+   */
   watch(): () => void {
     const { timers, limits, revocations } = this.ports;
     const look = (): void => {
@@ -77,7 +88,10 @@ export class NodeSecurity {
     };
   }
 
-  /** How to connect to a member; without `nodeId`, to any node of the cluster. */
+  /**
+   * Returns the options for connecting to a member, or to any node of the cluster if `nodeId` is
+   * omitted.
+   */
   dialOptions(nodeId?: string): DialOptions {
     return {
       identity: this.#source,
@@ -89,7 +103,8 @@ export class NodeSecurity {
         const refusal = this.connections.refusalOf(principal);
         if (refusal !== undefined) return refusal.why;
         const from = fromOf(socket);
-        // Only the serving side can drain a channel. Calls in flight fail, and clients repeat them.
+        // Only the server side can drain a connection, so draining closes it. Calls in flight fail,
+        // and clients retry them.
         const destroy = (): void => void socket.destroy();
         const connection = { from, principal, outgoing: true, drain: destroy, destroy };
         this.connections.add(connection);
@@ -130,6 +145,8 @@ export class NodeSecurity {
     if (this.#identity === before) return;
     record(`took a new identity from ${label}, valid until ${toSecond(principal.notAfterMs)}`);
     const trusted = new Set(roots.map(publicKeyOf));
+    // If a root CA was removed, every connection must authenticate again. Otherwise only other
+    // nodes reconnect, to see the new certificate.
     if (before.roots.every((root) => trusted.has(publicKeyOf(root))))
       this.connections.retireNodes();
     else this.connections.retireAll();
@@ -153,7 +170,7 @@ export class NodeSecurity {
     }
   }
 
-  /** For each name, the certificate that ends first. Those that end soon come first. */
+  /** Lists the earliest-expiring certificate of each name. Those that expire soon come first. */
   #certificates(): CertificateReport[] {
     const nowMs = this.ports.clock.wallMs();
     const { holder, issuers } = this.#identity;

@@ -1,7 +1,11 @@
 import type { TLSSocket } from 'node:tls';
 import { dateProblem, holderOf, URI_RULE, type Holder } from './certificate.js';
 
-/** Who the other side of a handshake is, or why it has no valid identity of `cluster`. */
+/**
+ * Verifies the other side's certificate after a TLS handshake, on both client and server. Returns
+ * its holder (cluster, role and name), or a string that explains why it is not a valid identity of
+ * `cluster`.
+ */
 export function provenHolder(socket: TLSSocket, cluster: string, nowMs: number): Holder | string {
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return 'no certificate was presented';
@@ -11,8 +15,8 @@ export function provenHolder(socket: TLSSocket, cluster: string, nowMs: number):
   if (holder.cluster !== cluster) {
     return `${whose} belongs to cluster ${holder.cluster}, not to ${cluster}`;
   }
-  // OpenSSL reports only the last problem that it finds: of a forged certificate, perhaps only that
-  // it has expired. So no error is forgiven.
+  // OpenSSL reports only the last problem that it finds. For a forged certificate, that may be
+  // merely that it has expired. So no error is ever ignored.
   if (socket.authorized) return holder;
   const code = String(socket.authorizationError);
   return (

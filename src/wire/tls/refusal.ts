@@ -1,9 +1,16 @@
+// How a node tells a client why it is closing a connection before HTTP/2 starts. The node sends one
+// line of text, `NODE KIND: REASON`, and the client looks for it in the first bytes that it
+// receives.
+
 import type { Socket } from 'node:net';
 import { KvError } from '../../core/errors.js';
 
 /** Why a node closes a connection before HTTP/2 begins. */
 export interface Refusal {
-  /** `is full`: the identity is good, and a later attempt may succeed. */
+  /**
+   * `is full` means that the identity is valid but a connection limit was reached, so a later
+   * attempt may succeed.
+   */
   readonly kind: 'refused' | 'is full';
   readonly why: string;
 }
@@ -11,8 +18,9 @@ export interface Refusal {
 const LINE = /^[\w.-]{1,64} (refused|is full): [ -~]{1,400}/;
 
 /**
- * Says that the node has no room for a handshake: the fatal TLS alert `internal_error`, and the
- * error code that OpenSSL makes of it. Before a handshake, a TLS client understands nothing else.
+ * The signal that the node has no capacity for a handshake: the fatal TLS alert `internal_error`,
+ * and the error code that OpenSSL reports for it. Before a handshake, a TLS client understands
+ * nothing else.
  */
 export const NO_ROOM = {
   alert: Buffer.from('15030300020250', 'hex'),
@@ -24,7 +32,10 @@ export function refusalLine(nodeId: string, { kind, why }: Refusal): string {
   return `${nodeId} ${kind}: ${why}\n`;
 }
 
-/** The error for the first bytes from a node; undefined if they are no refusal. */
+/**
+ * Parses the first bytes from a node. Returns the error that they describe, or undefined if they
+ * are not a refusal.
+ */
 export function refusalIn(bytes: Buffer, endpoint: string): KvError | undefined {
   const text = bytes.toString('latin1');
   const match = LINE.exec(text);
@@ -33,7 +44,10 @@ export function refusalIn(bytes: Buffer, endpoint: string): KvError | undefined 
   return new KvError(code, match[0], { node: endpoint });
 }
 
-/** A web server or proxy that does not speak HTTP/2 on this port. */
+/**
+ * Returns an error if the text is an HTTP/1 response, from a web server or proxy that does not
+ * support HTTP/2 on this port.
+ */
 function http1In(text: string, endpoint: string): KvError | undefined {
   const status = /^HTTP\/1\.[01] ([ -~]{3,60})/.exec(text)?.[1];
   if (status === undefined) return undefined;
@@ -42,14 +56,18 @@ function http1In(text: string, endpoint: string): KvError | undefined {
   return new KvError('UNAVAILABLE', message, { node: endpoint });
 }
 
-/** The first bytes that arrive, which stay there to be read. Rejects if the socket ends before. */
+/**
+ * Resolves with the first bytes that arrive, without consuming them. Rejects if the socket closes
+ * first.
+ */
 export function peek(socket: Socket): Promise<Buffer> {
   return new Promise((resolve, reject) => {
     const onClose = (): void => reject(new Error('it closed the connection'));
     socket.on('error', reject).once('close', onClose);
     socket.once('readable', () => {
       const bytes = socket.read() as Buffer | null;
-      // The socket has ended. Its error, which says more, or its close follows.
+      // The socket has ended. An `error` event, which is more informative, or a `close` event
+      // follows.
       if (bytes === null) return;
       socket.off('close', onClose).unshift(bytes);
       resolve(bytes);

@@ -1,26 +1,30 @@
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
 import type { ConnectionLimits } from './connection-limits.js';
 
-/** A connection that has not proved an identity. */
+/** An incoming connection that has not authenticated yet. */
 export interface Stranger {
   /** The remote IP address. */
   readonly address: string;
-  /** Called before `close` if it must make room for another. */
+  /** Called before `close` if the connection is evicted because of a limit. */
   sayNoRoom?(): void;
   close(why: string): void;
 }
 
-/** Handshakes are begun in portions, so that requests are served in between. */
+/** Handshakes are started in batches, one per interval, so that requests are served in between. */
 const PORTION_MS = 100;
 
-/** Bounds the sockets, the time and the CPU that strangers can take from a node. */
+/**
+ * Limits the sockets, time and CPU that unauthenticated connections can take from a node. It gives
+ * each a deadline, evicts one when there are too many, and rate-limits TLS handshakes.
+ * `TlsListener` registers every new connection here until it is accepted or closed.
+ */
 export class Strangers {
-  /** Oldest first, each with the timer of its deadline. */
+  /** The connections, oldest first, each with the timer of its deadline. */
   readonly #places = new Map<Stranger, CancelTimer>();
   /**
-   * Handshakes that are never closed to make room. Without them, a flood of new connections would
-   * evict every handshake before it ends. They are few, so that stalled ones cannot take all
-   * places.
+   * Handshakes that are never evicted. Without them, a flood of new connections would evict every
+   * handshake before it completes. They are few, so that stalled ones cannot use up the whole
+   * limit.
    */
   readonly #spared = new Set<Stranger>();
   readonly #perAddress = new Map<string, number>();
@@ -34,7 +38,10 @@ export class Strangers {
     private readonly isNode: (address: string) => boolean,
   ) {}
 
-  /** Starts the deadline of a new stranger. If a limit is exceeded, closes one stranger. */
+  /**
+   * Registers a new connection and starts its deadline. If a limit is exceeded, evicts one
+   * connection.
+   */
   add(stranger: Stranger): void {
     const { strangers, strangersPerAddress, proveWithinMs } = this.limits;
     const cancelDeadline = this.timers.after(proveWithinMs, () =>
@@ -44,7 +51,7 @@ export class Strangers {
     if (this.#count(stranger.address, 1) > strangersPerAddress) {
       this.#makeRoom(stranger, (address) => (address === stranger.address ? 1 : 0));
     } else if (this.#places.size > strangers) {
-      // The address with most places gives one up, and those of nodes come last.
+      // Evict from the address with the most connections. The addresses of known nodes rank last.
       this.#makeRoom(
         stranger,
         (address) => (this.#perAddress.get(address) ?? 0) + (this.isNode(address) ? 0 : strangers),
@@ -52,7 +59,7 @@ export class Strangers {
     }
   }
 
-  /** Calls `begin` when it is this stranger's turn for a handshake. */
+  /** Calls `begin` when the rate limit allows this connection's handshake. */
   queue(stranger: Stranger, begin: () => void): void {
     if (!this.#places.has(stranger)) return;
     this.#waiting.set(stranger, begin);
@@ -89,7 +96,10 @@ export class Strangers {
     }
   }
 
-  /** Closes the oldest stranger among those whose address has the highest rank. */
+  /**
+   * Closes the oldest connection among those whose address has the highest rank. If all have rank
+   * 0, closes the newcomer.
+   */
   #makeRoom(newcomer: Stranger, rankOf: (address: string) => number): void {
     let chosen = newcomer;
     let highest = 0;

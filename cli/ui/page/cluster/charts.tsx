@@ -1,3 +1,5 @@
+// The time series charts in the web console's Cluster view, drawn with uPlot.
+
 import { useEffect, useRef, useState } from 'preact/hooks';
 import uPlot from 'uplot';
 import { EVERY_MS, type Sample } from '../../api.js';
@@ -15,7 +17,7 @@ const CHARTS = [
 ] as const;
 
 export function Charts({ history }: { history: readonly Sample[] }) {
-  // No samples are taken while the page is hidden. An empty one keeps the line from bridging that.
+  // No samples are taken while the page is hidden. An empty sample breaks the line at such a gap.
   const samples = history.flatMap((sample, at): Partial<Sample>[] => {
     const lastMs = history[at - 1]?.atMs ?? sample.atMs;
     return sample.atMs - lastMs > 5 * EVERY_MS ? [{ atMs: lastMs + 1 }, sample] : [sample];
@@ -72,7 +74,7 @@ function optionsFor(
   element: HTMLElement,
   onPoint: (at: number | undefined) => void,
 ): uPlot.Options {
-  // Read at each drawing, so that the charts follow a change between light and dark.
+  // The color is read on every draw, so that the charts follow a switch between light and dark.
   const colour = () => getComputedStyle(element).color;
   const fill = () => colour().replace('rgb(', 'rgba(').replace(')', ', 0.12)');
   return {

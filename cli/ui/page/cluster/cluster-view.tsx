@@ -1,3 +1,6 @@
+// The web console's Cluster view: overall health, topology, partition map, charts, findings (the
+// problems that `kvctl doctor` reports), fault tolerance and per-node load.
+
 import { formatBytes, formatItems } from '../../../output/format.js';
 import type { ClusterOverview, NodeRow } from '../../api.js';
 import type { ToleranceRow } from '../../../admin/view-types.js';

@@ -1,3 +1,6 @@
+// The fault injection controls in the web console's Cluster view. They are shown only for the local
+// development cluster.
+
 import type { ClusterOverview, Fault, NodeRow } from '../../api.js';
 import { useAct } from '../calls.js';
 import { FailureNotice } from '../parts.js';
@@ -7,6 +10,7 @@ const SKEWS_MS = [-2_000, -300, 0, 300, 2_000];
 
 const hasEnded = ({ state }: NodeRow) => ['killed', 'died', 'stopped'].includes(state);
 
+/** Provides helpers that inject faults, and a toast that shows the last error. */
 function useFaults() {
   const { act, isBusy, failure, setFailure } = useAct();
   const inject = (fault: Fault) => void act('fault', { fault });
@@ -25,6 +29,7 @@ function useFaults() {
   return { act, inject, button, problem };
 }
 
+/** The cluster-wide controls: demo traffic, starting all nodes, and healing the network. */
 export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterOverview }) {
   const { act, button, problem } = useFaults();
   const isLoaded = local?.isLoaded === true;
@@ -45,6 +50,7 @@ export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterO
   );
 }
 
+/** The controls for the selected node: isolate, pause, kill, network delay and clock skew. */
 export function NodeFaults({ node: { id: node, state, answers, faults } }: { node: NodeRow }) {
   const { inject, button, problem } = useFaults();
   const isPaused = state === 'paused';

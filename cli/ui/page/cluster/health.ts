@@ -1,3 +1,6 @@
+// Reduces the status of the cluster, or of one node, to the color and label of a status badge in
+// the web console.
+
 import type { ClusterOverview, NodeRow, Partition } from '../../api.js';
 import type { Tone } from '../parts.js';
 

@@ -1,3 +1,6 @@
+// The partition map in the web console's Cluster view: a 16 × 16 grid with a cell for each
+// partition (a hash range of keys), colored by whether its replicas store the same data.
+
 import { useState } from 'preact/hooks';
 import { formatNames } from '../../../output/format.js';
 import type { ClusterOverview, Partition } from '../../api.js';
@@ -5,6 +8,7 @@ import { Card } from '../parts.js';
 import { countOf } from './health.js';
 
 const SIDE = 16;
+/** How far each arrow key moves the highlight, in cells. */
 const STEPS: Readonly<Record<string, number>> = {
   ArrowLeft: -1,
   ArrowRight: 1,
@@ -67,6 +71,7 @@ export function PartitionMap({ cluster }: { cluster: ClusterOverview }) {
 const notCompared = (ids: readonly string[]) =>
   ids.length > 0 && `not compared: ${formatNames(ids)}`;
 
+/** Formats the comparison of a partition's replicas, as in `n1 = n2 ≠ n3`. */
 function describe({ groups, silent }: Partition): string {
   const compared = groups.map((ids) => ids.join(' = ')).join(' ≠ ');
   return [compared, notCompared(silent)].filter(Boolean).join('; ');

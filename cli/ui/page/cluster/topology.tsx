@@ -1,10 +1,12 @@
+// Draws the nodes and the network links between them in the web console's Cluster view.
+
 import type { NodeRow } from '../../api.js';
 import { amend } from '../address.js';
 import { ms, offset } from '../format.js';
 import { Mark, Status } from '../parts.js';
 import { nodeHealth } from './health.js';
 
-/** More nodes than this are listed by zone, with the links of the chosen one. */
+/** Larger clusters are listed by zone instead, with the links of the selected node only. */
 const MAX_DRAWN = 6;
 
 interface Props {
@@ -12,13 +14,14 @@ interface Props {
   readonly chosen: NodeRow | undefined;
 }
 
-/** In percent of the drawing. */
+/** A node and its position, in percent of the drawing's width and height. */
 type Placed = { readonly node: NodeRow; readonly x: number; readonly y: number };
 
 export function Topology(props: Props) {
   return props.nodes.length > MAX_DRAWN ? <ZoneList {...props} /> : <Ring {...props} />;
 }
 
+/** Describes the link between two nodes. It is `gone` if either node does not respond. */
 function linkOf(a: NodeRow, b: NodeRow): { state: 'up' | 'cut' | 'gone'; label: string } {
   if (!a.answers || !b.answers) return { state: 'gone', label: '' };
   const [there, back] = [a.links[b.id], b.links[a.id]];
@@ -34,7 +37,7 @@ const ends = (a: Placed, b: Placed) => ({
   y2: `${b.y}%`,
 });
 
-/** Nodes of one zone are neighbours on the ring, and a band joins them. */
+/** Draws the nodes on a ring. Nodes of one zone are adjacent, and a band joins them. */
 function Ring({ nodes, chosen }: Props) {
   const placed = onRing(nodes.toSorted((a, b) => a.zone.localeCompare(b.zone)));
   const pairs = placed.flatMap((a, at) => placed.slice(at + 1).map((b) => ({ a, b })));
@@ -85,13 +88,14 @@ function Ring({ nodes, chosen }: Props) {
   );
 }
 
+/** Scales coordinates linearly to the range from `margin` to `100 - margin` percent. */
 function spread(all: number[], margin: number): number[] {
   const [low, high] = [Math.min(...all), Math.max(...all)];
   const share = (one: number) => (high - low < 0.01 ? 0.5 : (one - low) / (high - low));
   return all.map((one) => margin + (100 - 2 * margin) * share(one));
 }
 
-/** Stretches the ring so that it fills the drawing. */
+/** Spaces the nodes evenly on a circle, and stretches the circle to fill the drawing. */
 function onRing(nodes: readonly NodeRow[]): Placed[] {
   const first = nodes.length % 2 === 0 ? -0.5 : 0;
   const angles = nodes.map((_, at) => (2 * Math.PI * (at + first)) / nodes.length);

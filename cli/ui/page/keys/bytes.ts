@@ -1,4 +1,5 @@
-// Values as people read and type them.
+// Converts values between bytes and the forms that the web console uses: base64, text, hex and
+// indented JSON.
 
 import { parseJson } from '../../../input/json-text.js';
 
@@ -14,7 +15,7 @@ export function toBase64(bytes: Uint8Array): string {
   return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
 }
 
-/** Undefined unless the bytes are UTF-8. With `isCut`, the last character may be incomplete. */
+/** Returns undefined for invalid UTF-8. If `isTruncated`, the last character may be incomplete. */
 export function textOf(bytes: Uint8Array, isCut = false): string | undefined {
   try {
     return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(bytes, {
@@ -29,14 +30,14 @@ export function hexOf(bytes: Uint8Array): string {
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join(' ');
 }
 
-/** Undefined unless the text is pairs of hexadecimal digits. White space does not count. */
+/** Parses pairs of hexadecimal digits, ignoring whitespace. Returns undefined for other text. */
 export function fromHex(text: string): Uint8Array | undefined {
   const digits = text.replaceAll(/\s/g, '');
   if (digits.length % 2 === 1 || /[^\da-f]/i.test(digits)) return undefined;
   return Uint8Array.from(digits.match(/../g) ?? [], (pair) => Number.parseInt(pair, 16));
 }
 
-/** As `hexdump -C`. */
+/** Formats bytes as `hexdump -C` does. */
 export function hexDump(bytes: Uint8Array): string {
   return Array.from({ length: Math.ceil(bytes.length / HEX_LINE_BYTES) }, (_, line) => {
     const at = line * HEX_LINE_BYTES;
@@ -48,7 +49,9 @@ export function hexDump(bytes: Uint8Array): string {
 
 export const isJson = (text: string): boolean => parseJson(text).ok;
 
-/** Changes only white space. Parsing and printing would round large numbers, and drop double keys. */
+/**
+ * Changes only whitespace. Parsing and printing would round large numbers and drop duplicate keys.
+ */
 export function indentJson(json: string): string {
   let depth = 0;
   const line = (deeper: number) => `\n${'  '.repeat(Math.min((depth += deeper), MAX_INDENT))}`;

@@ -1,3 +1,6 @@
+// The form in which the web console's user edits a value, as text or as hex, and saves it. The
+// server rejects the save with CONFLICT if the key has changed since the user saw it.
+
 import type { ComponentChildren } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { RequestResult, SeenValue, KeyTarget } from '../../api.js';
@@ -6,7 +9,7 @@ import { FailureNotice, Segments, submitting } from '../parts.js';
 import { fromHex, hexOf, isJson, textOf, toBase64 } from './bytes.js';
 import { promiseOf } from './request.js';
 
-/** A value as it was on the screen. */
+/** A value as it was displayed, with its version. */
 export interface Shown {
   readonly seen: SeenValue;
   readonly bytes: Uint8Array;
@@ -14,8 +17,9 @@ export interface Shown {
 
 interface Props {
   readonly target: KeyTarget;
+  /** The value that editing started from. */
   readonly start: Shown;
-  /** What is on the screen now. After a conflict, the person may choose to replace that. */
+  /** The value that is displayed now. After a conflict, the user may choose to overwrite it. */
   readonly newest?: SeenValue | undefined;
   readonly onOutcome: (outcome: RequestResult) => void;
   readonly onCancel: () => void;
@@ -35,7 +39,10 @@ function draftOf(bytes: Uint8Array, wanted: Draft['format'] = 'Text'): Draft {
     : { format: 'Text', typed: text };
 }
 
-/** Text such as `7` is JSON too, but may not be meant as that. So only objects, arrays and strings count. */
+/**
+ * Whether an edit turns JSON into invalid JSON. Only objects, arrays and strings count, because
+ * text such as `7` may not be meant as JSON.
+ */
 function breaksJson(before: Uint8Array, after: Uint8Array): boolean {
   const text = textOf(before) ?? '';
   return /^\s*["[{]/.test(text) && isJson(text) && !isJson(textOf(after) ?? '');

@@ -1,3 +1,6 @@
+// The detail pane of the web console's Keys view. It shows one key's newest value and each
+// replica's copy, and lets the user get, edit or delete the key.
+
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks';
 import type { Copies, HeldCopy, KeyText, RequestResult, SeenValue, KeyTarget } from '../../api.js';
 import { keyBytes, typedOf } from '../../key-text.js';
@@ -11,18 +14,21 @@ import { Replicas } from './replicas.js';
 import { promiseOf, Receipt, RouteChoice, routeOf } from './request.js';
 import { Value } from './value.js';
 
-/** Nothing tells the page when a late replica answers again. So it asks this often meanwhile. */
+/** How often to poll while a replica does not respond. Nothing notifies the page when it does. */
 const UNKNOWN_AGAIN_MS = 1_000;
 
 const isUnknown = ({ holds }: HeldCopy) => holds === 'unknown';
 
+/** Returns the delay until the copies should be fetched again, or undefined if they need not be. */
 function untilChange({ copies }: Copies): number | undefined {
   if (copies.some(isUnknown)) return UNKNOWN_AGAIN_MS;
   return untilExpiry(copies.filter(({ holds }) => holds === 'value'));
 }
 
 interface Props extends ViewProps {
+  /** The key. Preact reserves the prop name `key`. */
   readonly name: KeyText;
+  /** The result of the user's last request on this key. */
   readonly outcome: RequestResult | undefined;
   readonly onOutcome: (outcome: RequestResult | undefined) => void;
 }
@@ -49,7 +55,8 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
     setEditing(from);
     onOutcome(undefined);
   };
-  // A draft that began before the person's last write is on the screen would conflict with it.
+  // The `draft` URL parameter opens the editor with a prefilled value. That must wait until the
+  // user's last write is displayed, or the save would conflict with that write.
   const isCurrent = shown && (shown.seen.version ?? '') >= (outcome?.version?.text ?? '');
   useEffect(() => {
     if (params.draft === undefined || !isCurrent || cluster.readOnly) return;
@@ -128,7 +135,9 @@ function noRecordIn(copies: readonly HeldCopy[]): string {
     : 'This key does not exist';
 }
 
-/** Fetches the value again only when its version changes, because it may be large. */
+/**
+ * Shows the newest value. It may be large, so it is fetched again only when its version changes.
+ */
 function WinningValue(props: { name: KeyText; copy: HeldCopy; onLoaded: (shown?: Shown) => void }) {
   const { name: key, copy, onLoaded } = props;
   const fingerprint = copy.version?.text;

@@ -1,3 +1,6 @@
+// The list pane of the web console's Keys view: a paged key browser that treats `/` as a folder
+// separator, and reloads whenever the data changes.
+
 import { useEffect, useState } from 'preact/hooks';
 import type { KeyPage, KeyRow, KeyText } from '../../api.js';
 import { typedOf } from '../../key-text.js';
@@ -6,6 +9,7 @@ import { useLive } from '../calls.js';
 import { time } from '../format.js';
 import { Await, Blank, Card, KeyInput, submitting } from '../parts.js';
 
+/** A key is highlighted for this long after it was written. */
 const JUST_WRITTEN_MS = 2_000;
 const everyMs = ({ rows }: KeyPage) => untilExpiry(rows);
 
@@ -13,13 +17,14 @@ export function KeyList({ cluster, params }: ViewProps) {
   const { prefix = '', from = '', via = '' } = params;
   const fingerprint = cluster.partitions.map((each) => each.fingerprint).join();
   const live = useLive('keys', { prefix, from, via }, { fingerprint, everyMs });
-  /** The `from` of each page that led here. */
+  /** The start keys of the previous pages, for the Previous button. */
   const [earlier, setEarlier] = useState<readonly KeyText[]>([]);
   useEffect(() => setEarlier([]), [prefix]);
   const turn = (to: KeyText | undefined, trail: readonly KeyText[]) => {
     setEarlier(trail);
     amend({ from: to });
   };
+  // A row without a version is a folder.
   const row = ({ key, version }: KeyRow) => (
     <li key={`${key} ${key === params.key || version?.text}`}>
       <a
@@ -84,12 +89,15 @@ export function KeyList({ cluster, params }: ViewProps) {
   );
 }
 
-/** The last part of a key, or of a folder with its slash. */
+/** Returns the last path segment of a key, or of a folder including its slash. */
 function labelOf(key: KeyText, isFolder: boolean): string {
   return typedOf(key.slice((isFolder ? key.slice(0, -1) : key).lastIndexOf('/') + 1));
 }
 
-/** Expiring changes no digest, so the page must look again by itself. */
+/**
+ * Returns the delay until the first row expires, clamped to between 0.5 and 60 s. An expiry changes
+ * no partition fingerprint, so the page must schedule that refresh itself.
+ */
 export function untilExpiry(rows: readonly Pick<KeyRow, 'expiresAtMs'>[]): number | undefined {
   const soonestMs = Math.min(...rows.map(({ expiresAtMs = Infinity }) => expiresAtMs)) - Date.now();
   return soonestMs === Infinity ? undefined : Math.min(Math.max(soonestMs, 500), 60_000);

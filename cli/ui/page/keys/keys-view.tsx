@@ -1,3 +1,6 @@
+// The web console's Keys view: the key list, next to either the selected key or the form for a new
+// key.
+
 import { useState } from 'preact/hooks';
 import type { KeyText, RequestResult } from '../../api.js';
 import { addressWith, type ViewProps } from '../address.js';

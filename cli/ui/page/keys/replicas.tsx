@@ -1,3 +1,6 @@
+// Shows each replica's copy of a key side by side in the web console, and explains which copy wins.
+// The highest version wins: versions compare by time, then counter, then writer id.
+
 import type { Copies, HeldCopy, KeyText, VersionParts } from '../../api.js';
 import { useLive } from '../calls.js';
 import { count, time } from '../format.js';
@@ -6,6 +9,7 @@ import { fromBase64, hexOf, textOf } from './bytes.js';
 
 const PREVIEW_BYTES = 120;
 
+/** What is shown in place of the preview if a replica has no value. */
 const INSTEAD: Readonly<Record<HeldCopy['holds'], string>> = {
   value: '',
   expired: 'an expired value',
@@ -47,7 +51,7 @@ export function Replicas({ name, copies, why, differ }: Copies & { name: KeyText
   );
 }
 
-/** Which part of the version decides against the runner-up. */
+/** Explains which part of the winning version makes it higher than the runner-up. */
 function margin(winning: VersionParts, copies: readonly HeldCopy[]): string {
   const second = copies
     .flatMap(({ version }) => (version && version.text < winning.text ? version : []))

@@ -1,4 +1,5 @@
-// The requests of a person: where they go, and what became of them.
+// Components for the gets, puts and deletes that a user makes in the web console: the choice of
+// consistency level and coordinator, and the receipt that shows the result.
 
 import {
   CONSISTENCY_LEVELS as LEVELS,
@@ -11,6 +12,7 @@ import { Choice, Mark, Status, type Tone } from '../parts.js';
 
 const OPERATIONS = { get: 'Get', put: 'Put', delete: 'Delete' };
 
+/** Reads the consistency level and the coordinator (`via`) from the URL parameters. */
 export function routeOf({ level, via = '' }: Params): Omit<KeyTarget, 'key'> {
   return { level: LEVELS.find((known) => known === level) ?? DEFAULT_CONSISTENCY, via };
 }
@@ -31,14 +33,14 @@ export function RouteChoice({ cluster, params }: ViewProps) {
   );
 }
 
-/** What the check of the version promises at this level. */
+/** Describes how well a write at this level is protected against concurrent writes. */
 export function promiseOf(level: KeyTarget['level']): string {
   return level === 'LINEARIZABLE'
     ? 'The check of the version and the write are one step, a compare-and-set.'
     : 'The version is checked just before the write. A write that comes in between, or is only on replicas out of reach, can still be lost. LINEARIZABLE does both in one step.';
 }
 
-/** What became of a request: which replicas answered and how fast, or why it failed. */
+/** Shows the result of a request: which replicas responded and how fast, or why it failed. */
 export function Receipt({ outcome }: { outcome: RequestResult }) {
   const { operation, level, via, tookMs, failure, receipt, traceId } = outcome;
   const tone = failure ? 'bad' : outcome.isShadowed ? 'warn' : 'good';

@@ -1,3 +1,5 @@
+// Shows a key's value in the web console as JSON, text or a hex dump, with its size and expiry.
+
 import { useMemo, useState } from 'preact/hooks';
 import { formatBytes, formatDuration } from '../../../output/format.js';
 import type { HeldCopy } from '../../api.js';
@@ -5,7 +7,7 @@ import { time } from '../format.js';
 import { Card, Segments } from '../parts.js';
 import { hexDump, indentJson, isJson, textOf } from './bytes.js';
 
-/** A browser takes long to lay out a megabyte of text, so more is shown only on request. */
+/** Browsers are slow to lay out a megabyte of text, so more than this is shown only on request. */
 const FIRST_PART = 16_384;
 
 type Format = 'JSON' | 'Text' | 'Bytes';

@@ -1,3 +1,8 @@
+// `kv.transaction(callback)` is optimistic, so it may run its callback several times. A
+// `CallbackRun` is one such run: it records the values that the callback reads and buffers its
+// writes, for the commit to check and apply. Keys are identified by *names*, which are their bytes
+// as Latin-1 strings.
+
 import { KvError } from '../../../core/errors.js';
 import {
   MAX_TRANSACTION_KEYS,
@@ -12,17 +17,23 @@ import type { Effects, PendingCommit } from './pending-commit.js';
 
 type Held = ValueWithExpiry | undefined;
 
-/** One run of a transaction's callback: what it reads and writes, and how it ends. */
+/** Starts the callback on construction, and tracks its reads, writes and result. */
 export class CallbackRun<T> implements Effects {
   readonly reads = new Map<string, Held>();
   readonly writes = new Map<string, PartWrite>();
+  /** The queue jobs and stream appends. */
   readonly inserts: Insert[] = [];
+  /** The number of keys that `inserts` will use. */
   insertKeys = 0;
   /** Resolves when the callback has ended, or when `failure` is set. Never rejects. */
   readonly ended: Promise<void>;
   hasEnded = false;
-  /** Fails the transaction whatever the callback does: a failed read, a timeout or a misuse. */
+  /**
+   * An error that fails the transaction even if the callback catches it: a failed read, a timeout
+   * or a misuse of `tx`.
+   */
   failure: KvError | undefined;
+  /** What the callback returned or threw. Undefined while it is running. */
   #outcome: PromiseSettledResult<T> | undefined;
   readonly #names = new Set<string>();
   readonly #startedReads = new Map<string, Promise<Held>>();
@@ -36,7 +47,7 @@ export class CallbackRun<T> implements Effects {
     callback: (run: CallbackRun<T>) => T | PromiseLike<T>,
   ) {
     this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
-    // A read in flight fails at the same deadline, and with a better error.
+    // A read in flight fails at the same deadline, with a more informative error.
     this.#cancelTimer = retry.connection.deadlines.after(retry.leftMs, () => {
       if (this.#readsInFlight === 0) this.abort();
     });
@@ -56,7 +67,7 @@ export class CallbackRun<T> implements Effects {
     return outcome.value;
   }
 
-  /** Ends the run at its deadline or signal. The callback may continue, but cannot use `tx`. */
+  /** Ends the run on timeout or cancellation. The callback may continue, but cannot use `tx`. */
   abort(): void {
     const { retry } = this;
     if (retry.conflicts > 0 || retry.signal?.aborted === true) return this.#end(retry.failure());
@@ -66,7 +77,10 @@ export class CallbackRun<T> implements Effects {
     this.#end(new KvError('TIMED_OUT', message, { advice }));
   }
 
-  /** Counts keys toward the limit. Throws if they exceed it, or if the callback has ended. */
+  /**
+   * Counts keys toward the transaction's limit. Throws if they exceed it, or if the callback has
+   * ended.
+   */
   reserve(names: readonly string[], insertKeys = 0): void {
     if (this.#outcome !== undefined || this.hasEnded) throw this.failure ?? this.#usedTooLate();
     const count = new Set([...this.#names, ...names]).size + this.insertKeys + insertKeys;
@@ -93,7 +107,8 @@ export class CallbackRun<T> implements Effects {
       if (this.#outcome === undefined) this.reads.set(name, held);
       return held;
     } catch (error) {
-      // If the callback could catch this, it would commit a decision that no check protects.
+      // End the run. Otherwise the callback could catch the error and commit a decision that no
+      // version check protects.
       if (this.#outcome === undefined) this.#end(error as KvError);
       throw error;
     } finally {
@@ -111,8 +126,8 @@ export class CallbackRun<T> implements Effects {
       this.inserts.length = this.insertKeys = 0;
       return this.#end();
     }
-    // Code that was not awaited, as in `forEach(async ...)`, would write after its read. Waiting
-    // for that turns a partial commit into an error.
+    // Code that the callback did not await, as in `forEach(async ...)`, would write after its read
+    // completes. Waiting for that to happen turns a partial commit into an error.
     if (this.#readsInFlight > 0) {
       await Promise.allSettled(this.#startedReads.values());
       await nextTurn(this.retry.connection.timers);

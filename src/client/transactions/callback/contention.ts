@@ -1,24 +1,31 @@
+// Backoff for `kv.transaction(callback)` on keys that several connections compete for.
+
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
 import type { Connection } from '../../connection.js';
 import { CONFLICT_BACKOFF } from '../../tuning.js';
 
 interface ContendedKey {
-  /** The bound of a pause after a conflict. It doubles with each conflict, and halves with each commit. */
+  /**
+   * The upper bound of the pause after a conflict. Each conflict doubles it, and each commit halves
+   * it.
+   */
   boundMs: number;
+  /** When the key stops counting as contended. */
   readonly untilMs: number;
 }
 
 const byConnection = new WeakMap<Connection, Contention>();
 
 /**
- * Decides how long a connection pauses on keys that other connections compete for.
+ * Decides how long one connection pauses between commits on contended keys.
  *
- * If only losers paused, a winner would continue at once and keep winning, while the pauses of the
- * others grow. So a key counts as contended for a second after a conflict. During that time, new
- * calls inherit its backoff, and even a winner leaves a gap for the others.
+ * If only the losers of a conflict paused, the winner would continue immediately and keep winning,
+ * while the others' pauses grew. So a key counts as contended for one second (`LONG_SILENCE_MS`)
+ * after a conflict. During that time, new calls inherit its backoff, and even a winner pauses to
+ * leave a gap for the others.
  */
 export class Contention {
-  /** By name, in the order of their last conflicts. */
+  /** The contended keys by name, ordered by their last conflict, so the first expires first. */
   readonly #keys = new Map<string, ContendedKey>();
 
   private constructor(private readonly connection: Connection) {}
@@ -30,8 +37,8 @@ export class Contention {
   }
 
   /**
-   * Records a conflict on one of the keys, and returns the pause before the next attempt. It shrinks
-   * with the number of `conflicts` that the waiting call has had, which favors old calls.
+   * Records a conflict on one of the keys, and returns the pause before the next attempt. The more
+   * `conflicts` the waiting call has had, the shorter the pause, which favors older calls.
    */
   pauseAfterConflict(names: readonly string[], conflicts: number): number {
     const inherited = Math.max(0, ...this.#contended(names).map(({ boundMs }) => boundMs));
@@ -44,13 +51,17 @@ export class Contention {
     return this.#randomUpTo(boundMs / conflicts);
   }
 
-  /** Returns the pause after a commit that took `commitMs`: on average as long as another one needs. */
+  /**
+   * Returns the pause after a commit that took `commitMs`. It is 0 unless a key is contended, and
+   * then on average long enough for another connection's commit.
+   */
   pauseAfterCommit(names: readonly string[], commitMs: number): number {
     const contended = this.#contended(names);
     for (const key of contended) key.boundMs /= 2;
     return contended.length === 0 ? 0 : this.#randomUpTo(Math.min(2 * commitMs, LONG_SILENCE_MS));
   }
 
+  /** Drops the expired keys, and returns the state of those among `names` that remain. */
   #contended(names: readonly string[]): ContendedKey[] {
     const nowMs = this.connection.nowMs();
     for (const [name, { untilMs }] of this.#keys) {

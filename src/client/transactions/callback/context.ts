@@ -1,3 +1,8 @@
+// Implements the `tx` object that `kv.transaction(callback)` passes to its callback. It encodes and
+// decodes keys and values, and records every read and write in the current `CallbackRun`. Nothing
+// is written until the commit. The methods are documented on the public `TransactionContext`
+// interface.
+
 import { latin1Of } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
 import { asPut, type PartWrite } from '../../../core/transactions/transaction.js';
@@ -14,20 +19,25 @@ import type { KvOf, TransactionContext, TransactionPutOptions } from '../transac
 import type { Transactor } from '../transactor.js';
 import type { CallbackRun } from './callback-run.js';
 
-/** A value that `get` has returned, and the write of this transaction that it came from, if any. */
+/**
+ * A value that `get` has returned. A later `put` is compared with it, so that only the callback's
+ * changes are stored.
+ */
 interface Received {
   readonly original: Original;
+  /** The earlier write in this transaction that the value came from, if any. */
   readonly write: PartWrite | undefined;
 }
 
-/** The `tx` of a transaction's callback, for the keys and values of one Kv. */
+/** The `tx` for one Kv's namespace and codec. All contexts of one run share their state. */
 export class CallbackContext<V> implements TransactionContext<V> {
   readonly #kv: Transactor<V>;
   readonly #run: CallbackRun<unknown>;
   readonly #editor: ValueEditor;
+  /** The values that `get` has returned, by stored key as a Latin-1 string. */
   readonly #received: Map<string, Received[]>;
 
-  /** `parent` is the context whose `in` made this one. */
+  /** `parent` is the context whose `in()` created this one. */
   constructor(kv: Transactor<V>, run: CallbackRun<unknown>, parent?: CallbackContext<unknown>) {
     this.#kv = kv;
     this.#run = run;
@@ -36,6 +46,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
   }
 
   in<T>(kv: KvOf<T>): TransactionContext<T> {
+    // Reserves nothing, but throws if the callback has already ended.
     this.#run.reserve([]);
     return new CallbackContext(this.#kv.of(kv), this.#run, this);
   }
@@ -68,6 +79,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
     const original =
       (received?.original as Original<V>) ?? this.#editor.read(codec, stored, undefined);
     const write = this.#editor.write(original, value, this.#lifetime(name, options ?? {}));
+    // No write is needed if the value is unchanged. Keep the write that it came from, if any.
     this.#setWrite(name, write ?? received?.write);
   }
 
@@ -83,6 +95,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
     const insert = insertInto(this.#kv, 'queue', queue, data, options);
+    // A job with an id uses two keys.
     this.#run.reserve([], options.id === undefined ? 1 : 2);
     this.#run.inserts.push(insert);
   }
@@ -97,7 +110,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
     this.#run.inserts.push(insert);
   }
 
-  /** Not part of the type. It tells users of plain JavaScript what to do instead. */
+  /** Not part of the public type. It tells users of plain JavaScript what to do instead. */
   scan(): never {
     const advice = 'Scan before the transaction, and read the keys that you found with tx.getMany';
     throw invalidArgument('tx.scan', `a transaction cannot scan. ${advice}`);
@@ -114,7 +127,11 @@ export class CallbackContext<V> implements TransactionContext<V> {
     return original.value;
   }
 
-  /** Finds the value that `value` is an update of. A put through another codec replaces the value. */
+  /**
+   * Finds the earlier `get` result that `value` is an update of: the same object if possible, and
+   * otherwise the latest. Results from another codec do not count, so such a put replaces the
+   * value.
+   */
   #findReceived(name: string, value: V): Received | undefined {
     const { codec } = this.#kv.parts;
     const format = jsonFormatOf(codec) ?? codec;
@@ -124,6 +141,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
     return candidates?.findLast(({ original }) => original.value === value) ?? candidates?.at(-1);
   }
 
+  /** Validates a put's expiry options, and resolves `keepTtl` to the key's current expiry. */
   #lifetime(name: string, options: TransactionPutOptions): TransactionPutOptions {
     const { keepTtl = false } = options;
     const lifetime = this.#kv.checkLifetime(options);

@@ -1,3 +1,7 @@
+// Several `kv.transaction(callback)` calls of one connection can share a single commit.
+// `PendingCommit` accumulates that commit: the versions that it must check, and the writes that it
+// applies. Keys are identified by *names*, which are their bytes as Latin-1 strings.
+
 import { NO_BYTES } from '../../../core/bytes.js';
 import type { RecordFields } from '../../../core/records/record.js';
 import {
@@ -13,25 +17,27 @@ import { expectVersion } from '../../requests/expect.js';
 import type { Insert } from '../commit.js';
 import { presentIn, readOf, readRecord, readSnapshot, stateOf } from '../multi-key.js';
 
-/** What one run of a callback has read and written. Keys are named by their Latin-1 text. */
+/** What one run of a callback has read and written. */
 export interface Effects {
   readonly reads: ReadonlyMap<string, ValueWithExpiry | undefined>;
   readonly writes: ReadonlyMap<string, PartWrite>;
+  /** The queue jobs and stream appends. */
   readonly inserts: readonly Insert[];
-  /** How many keys the inserts take. */
+  /** The number of keys that `inserts` will use. */
   readonly insertKeys: number;
 }
 
 /**
- * The records that callbacks have read, and the writes of those that will commit together. Each
- * callback reads through it, and so sees the writes of the ones before it.
+ * A read cache and write buffer. Each callback reads through it, and so sees the writes of the
+ * callbacks that were added before it.
  */
 export class PendingCommit {
   readonly inserts: Insert[] = [];
-  /** The first record that was read of each key. The commit checks that it is still current. */
+  /** The first record that was read for each key. */
   readonly #records = new Map<string, RecordFields | undefined>();
-  /** The keys whose records come from one snapshot. */
+  /** The keys whose records came from `loadSnapshot`. */
   #snapshot: readonly string[] = [];
+  /** The keys for which the commit must check that the record in `#records` is still current. */
   readonly #checks = new Set<string>();
   readonly #writes = new Map<string, PartWrite>();
   #insertKeys = 0;
@@ -55,19 +61,26 @@ export class PendingCommit {
     this.#snapshot = names;
   }
 
-  /** Whether the reads are known to hold together, without a commit or another request. */
+  /**
+   * Whether all the reads came from the snapshot, and so are consistent without any further check.
+   */
   isFromSnapshot({ reads }: Effects): boolean {
     return !this.hasWrites && [...reads.keys()].every((name) => this.#snapshot.includes(name));
   }
 
-  /** Whether a callback would read the same values if it ran now. If so, it need not run again. */
+  /**
+   * Whether a callback would read the same values if it ran now, in which case it need not run
+   * again.
+   */
   agreesWith({ reads }: Effects): boolean {
     return [...reads].every(
       ([name, seen]) => this.#knows(name) && isSame(seen, this.#valueOf(name)),
     );
   }
 
-  /** Whether the commit stays within its limits. The first effects always fit. */
+  /**
+   * Whether the commit stays within its size limits with these effects. The first ones always fit.
+   */
   hasRoomFor({ reads, writes, insertKeys }: Effects): boolean {
     if (!this.hasWrites && this.#checks.size === 0) return true;
     const allWrites = new Map([...this.#writes, ...writes]);
@@ -80,7 +93,7 @@ export class PendingCommit {
     );
   }
 
-  /** Adds effects that it {@link agreesWith}. */
+  /** Adds a run's effects. The caller must have checked {@link matchesReads}. */
   add({ reads, writes, inserts, insertKeys }: Effects): void {
     for (const name of reads.keys()) if (!this.#writes.has(name)) this.#checks.add(name);
     for (const [name, write] of writes) this.#writes.set(name, write);
@@ -88,7 +101,7 @@ export class PendingCommit {
     this.#insertKeys += insertKeys;
   }
 
-  /** Returns the checks and writes, without those of the inserts. */
+  /** Returns the check and write of each key, not including those of the inserts. */
   parts(): Part[] {
     return Array.from(new Set([...this.#checks, ...this.#writes.keys()]), (name) => ({
       key: keyOf(name),
@@ -100,8 +113,8 @@ export class PendingCommit {
   }
 
   /**
-   * Reads the keys again. If none has changed, they all had their values at the moment between the
-   * two readings, which takes the place of a commit.
+   * Reads the keys again, and returns whether none has changed. If so, they all had these values at
+   * a moment between the two reads, which validates a read-only transaction without a commit.
    */
   async isCurrent(retry: RetryContext, names: Iterable<string> = this.#checks): Promise<boolean> {
     const plan = retry.next();

@@ -1,3 +1,11 @@
+// Implements `kv.transaction(callback)` with optimistic concurrency control:
+//
+// 1. The callback runs immediately, with buffered writes, which reveals the keys that it uses.
+// 2. If it wrote nothing and its reads were consistent, the call is done.
+// 3. Otherwise the transaction waits in this connection's queues for those keys. At the front, the
+//    callback runs again if its reads are outdated, and it commits (shared-commit.ts).
+// 4. After a conflict, step 3 repeats until the timeout.
+
 import { KvError } from '../../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
 import { enqueue, isQueued } from '../../ordering/key-queues.js';
@@ -16,10 +24,7 @@ import { SHARED_COMMITS, type QueuedTransaction } from './shared-commit.js';
 const CONFLICT_ADVICE =
   'Make sure that the callback writes only through tx. If other clients compete for its keys, shorten the callback, use fewer connections, or raise timeoutMs.';
 
-/**
- * Implements `kv.transaction(callback)`. The callback first runs without waiting for other calls,
- * which shows the keys that it uses. The transaction then takes its turn in the queues of those keys.
- */
+/** Runs the transaction, and returns the result of the callback's final run. */
 export async function runTransaction<V, T>(
   kv: Transactor<V>,
   callback: TransactionCallback<V, T>,
@@ -38,6 +43,7 @@ export async function runTransaction<V, T>(
       if (reads.size <= 1 || (await firstReads.isCurrent(retry, reads.keys()))) return run.result();
       retry.conflicts++;
     }
+    // The first run's reads can be reused, unless queued calls are about to change those keys.
     const isFresh = run.hasWrites && !isQueued(retry.connection, [...run.reads.keys()]);
     const transaction = { run, firstReads: isFresh ? firstReads : undefined, startRun };
     for (;;) {
@@ -48,13 +54,14 @@ export async function runTransaction<V, T>(
 }
 
 /**
- * Waits for the transaction's turn, and tries to commit or validate its latest run. Returns false if
- * the run has had no effect and the transaction must try again.
+ * Waits in the key queues, and tries to commit or validate the transaction's latest run. Returns
+ * false if that had no effect and the transaction must try again.
  */
 async function takeTurn(retry: RetryContext, transaction: QueuedTransaction): Promise<boolean> {
   const { reads, writes, inserts } = transaction.run;
   const names = [...reads.keys(), ...writes.keys()];
   for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
+  // Every call needs a queue, so one without keys gets a private one.
   if (names.length === 0) names.push(retry.connection.randomId());
   const cluster = retry.connection.map.identity;
   try {
@@ -68,8 +75,9 @@ async function takeTurn(retry: RetryContext, transaction: QueuedTransaction): Pr
 }
 
 /**
- * Finds out whether a commit without a response has taken effect. The question also stops a commit
- * that has not, so it is then safe to try again. Throws `error` if the cluster cannot tell.
+ * Finds out whether a commit with an unknown outcome has taken effect, and returns true if so. The
+ * query also blocks a commit that has not, so it is then safe to try again. Throws `error` if the
+ * cluster cannot tell. `clusterIdentity` identifies the cluster that the commit was sent to.
  */
 async function resolveUnknown(
   retry: RetryContext,
@@ -78,7 +86,7 @@ async function resolveUnknown(
 ): Promise<boolean> {
   if (error.code === 'WRONG_CLUSTER' || error.requestId === undefined) throw error;
   const outcome = await askOutcome(retry, error.requestId).catch(() => undefined);
-  // A cluster that has replaced the one with the commit would report that it never took effect.
+  // A replacement cluster never saw the commit, and would wrongly report that it had no effect.
   const isReplaced = cluster !== '' && cluster !== retry.connection.map.identity;
   if (outcome === undefined || outcome.result === 'forgotten' || isReplaced) throw error;
   if (outcome.result === 'applied') return true;
@@ -91,7 +99,7 @@ async function askOutcome(retry: RetryContext, requestId: string): Promise<Reque
   const { connection, plan, leftMs } = retry;
   connection.checkOpen(true);
   throwIfFired(plan.signal);
-  // Most outcomes become unknown at the deadline, so the question may take a little longer.
+  // Most outcomes become unknown at the deadline, so the query is allowed to run past it.
   const timeoutMs = Math.max(leftMs, Math.min(plan.timeoutMs, LONG_SILENCE_MS));
   const result = new PromisedResult<RequestOutcome>();
   connection.start(new OutcomeQuestion(connection, requestId, { ...plan, timeoutMs }, result));

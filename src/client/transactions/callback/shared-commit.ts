@@ -1,3 +1,7 @@
+// The commit stage of `kv.transaction(callback)`. After its callback's first run, a transaction
+// waits in its connection's queue for each key that it used. The transactions at the front of those
+// queues are executed as a group, which shares one commit.
+
 import { latin1Of } from '../../../core/bytes.js';
 import { MAX_TRANSACTION_KEYS } from '../../../core/transactions/transaction.js';
 import type { BatchStrategy, Call, Group } from '../../ordering/group.js';
@@ -11,21 +15,25 @@ import { PendingCommit } from './pending-commit.js';
 export interface QueuedTransaction<T = unknown> {
   /** The latest run. */
   run: CallbackRun<T>;
-  /** The reads of the first run, unless they are likely to be outdated. */
+  /** The records that the first run read, for reuse. Undefined if they are probably outdated. */
   firstReads: PendingCommit | undefined;
+  /** Runs the callback again, reading from `source`. */
   startRun(source: PendingCommit): CallbackRun<T>;
 }
 
-/** `done` if the latest run was committed or validated. `requeue` if it must also wait for other keys. */
+/**
+ * `done` if the latest run was committed or validated. `requeue` if it has used other keys, whose
+ * queues it must join first.
+ */
 export type TurnResult = 'done' | 'requeue';
 
 type TransactionCall = Call<QueuedTransaction, TurnResult>;
 type TransactionGroup = Group<QueuedTransaction, TurnResult>;
 
 /**
- * Commits the transactions at the front of the key queues. Each one's reads are compared with the
- * current values, including the writes of those before it, and its callback runs again if they
- * differ. Then all share one commit, which checks every key that they read.
+ * Executes a group of transactions. Each one's reads are compared with the current values,
+ * including the writes of those before it, and its callback runs again if they differ. Then all
+ * share one commit, which checks the version of every key that they read.
  */
 export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, TurnResult> = {
   isCommit: true,
@@ -34,7 +42,8 @@ export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, TurnResult> = {
     let otherKeys = 0;
     const fits = ({ run }: QueuedTransaction): boolean => {
       for (const name of run.reads.keys()) reads.add(name);
-      // A key that is only written is often computed from a read, and so differs for each call.
+      // Count a write-only key again for every call. It is often computed from a read, such as a
+      // sequence number, and so will differ once the callbacks run again.
       for (const name of run.writes.keys()) if (!run.reads.has(name)) otherKeys++;
       otherKeys += run.insertKeys;
       return reads.size + otherKeys <= MAX_TRANSACTION_KEYS;
@@ -52,14 +61,14 @@ export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, TurnResult> = {
   },
 };
 
-/** Reads, all at once, the keys that the latest runs have read. */
+/** Reads, in parallel, the current values of all keys that the latest runs have read. */
 async function readKeys({ first, calls, retry }: TransactionGroup): Promise<PendingCommit> {
   const { run, firstReads } = first.task;
   for (const { task } of calls) task.firstReads = undefined;
   await run.ended;
   const names = [...new Set(calls.flatMap(({ task }) => [...task.run.reads.keys()]))];
   const pending = firstReads ?? new PendingCommit();
-  // A snapshot succeeds even on keys that keep changing, so a call that only reads cannot starve.
+  // A snapshot succeeds even on keys that keep changing, so a read-only call cannot starve.
   const needsSnapshot = !firstReads && !run.hasWrites && names.length <= MAX_TRANSACTION_KEYS;
   if (needsSnapshot) await pending.loadSnapshot(retry, names);
   else await Promise.all(names.map((name) => pending.read(retry, name)));
@@ -67,8 +76,9 @@ async function readKeys({ first, calls, retry }: TransactionGroup): Promise<Pend
 }
 
 /**
- * Adds calls in order, until the commit is full or their time is used up. The others stay in their
- * queues, where a callback that is still running continues. Returns the calls that were added.
+ * Adds calls to `pending` in order, rerunning outdated callbacks, until the commit is full or the
+ * time allowed for callbacks is used up. The other calls stay in their queues, and a callback that
+ * is still running continues. Returns the calls that were added.
  */
 async function addCalls(
   group: TransactionGroup,
@@ -77,7 +87,8 @@ async function addCalls(
   const { connection } = group.retry;
   const added: TransactionCall[] = [];
   const untilMs = connection.nowMs() + Math.min(FUNCTIONS_MS, group.first.functionsMs);
-  // A slow callback must not delay the commit of those before it.
+  // Only the first call is awaited without a limit, so that a slow callback cannot delay the commit
+  // of those before it.
   const waitFor = ({ ended }: CallbackRun<unknown>): Promise<void> =>
     added.length === 0
       ? ended
@@ -109,6 +120,7 @@ async function addCalls(
   return added;
 }
 
+/** Sends the commit. After a conflict, the calls stay in their queues for another attempt. */
 async function commit(
   group: TransactionGroup,
   pending: PendingCommit,
@@ -137,8 +149,8 @@ async function commit(
   group.lost();
   await group.pause(contention.pauseAfterConflict(names, group.first.retry.conflicts));
 
-  // A later run may read a key whose queue the call is not in. Other calls of this connection could
-  // then change that key before every commit.
+  // A rerun may have read a key whose queue the call is not in. Other calls of this connection
+  // could then change that key before every commit, so the call must queue again with its new keys.
   const failed = outcome.kind === 'check-failed' && outcome.part && latin1Of(outcome.part.key);
   if (!failed || names.includes(failed)) return;
   for (const call of calls) if (call.task.run.reads.has(failed)) call.done('requeue');
